@@ -197,8 +197,9 @@ class MirrorConfig:
 
     @property
     def exclude(self) -> tuple[str, ...]:
-        """The exclusion patterns of all directories, as the C code reads them (`cext/exclude.h`) for the one combined
-        tree.
+        """The exclusion patterns of all directories, in the form that the C code reads (`cext/exclude.h`).
+
+        With several directories, each pattern begins with `//NAME/`, the name of its directory.
         """
         if not self.several:
             return self.directories[0].exclude
@@ -281,9 +282,7 @@ def _faults(config: MirrorConfig) -> Iterator[tuple[tuple[str | int, ...], FarmE
 
 
 def _directory_faults(config: MirrorConfig) -> Iterator[tuple[tuple[str | int, ...], FarmError]]:
-    """Yield (path of the key, error) for each invalid path, name, exclusion or image size of the
-    mirror's directories.
-    """
+    """Yield (path of the key, error) for each invalid path, name, exclusion or image size of the directories."""
     for number, directory in enumerate(config.directories):
         place, path = ("directory", number), PurePosixPath(directory.path)
         if not path.is_absolute() or path == PurePosixPath("/") or ".." in path.parts:
@@ -347,6 +346,8 @@ def _validate_arbiter(text: str) -> None:
 def load(folder: Path) -> MirrorConfig:
     """Read the mirror's settings from `folder`. Raises NotFound, or ConfigError with line and column.
 
+    First converts a mirror.json of release a8d736c1 to mirror.toml, if that is all there is.
+
     A changed `path` is an error, too: farmd would hide the wrong directory, and leave the replica open to programs.
     """
     path, last = folder / FILE, _last_started_config(folder)
@@ -395,8 +396,9 @@ def _last_started_config(folder: Path) -> MirrorConfig | None:
 
 
 def load_or_recall(folder: Path) -> MirrorConfig:
-    """Read the mirror's settings from `folder`. On a ConfigError, fall back to those of the agent's
-    last start, if any.
+    """Read the mirror's settings from `folder`; on a ConfigError, return those of the agent's last start.
+
+    The error is raised if there are no such settings either.
     """
     try:
         return load(folder)
@@ -412,7 +414,10 @@ def mirror_names(state: Path) -> list[str]:
 
 
 def save_started_config(folder: Path, config: MirrorConfig) -> None:
-    """Store `config` in `folder` as the settings that the agent has started with, for `load_or_recall`."""
+    """Store `config` in `folder` as the settings that the agent has started with, for `load_or_recall`.
+
+    A failure to write is ignored.
+    """
     path, text = folder / STARTED_WITH, as_text(config).encode()
     with contextlib.suppress(OSError):  # A full disk must not keep the mirror from starting.
         if not path.exists() or path.read_bytes() != text:
@@ -422,7 +427,7 @@ def save_started_config(folder: Path, config: MirrorConfig) -> None:
 def preload(folder: Path) -> None:
     """Parse the settings in `folder` in a child process and cache them, so that `load` need not import pydantic.
 
-    That holds until somebody changes the files.
+    That holds until somebody changes the files. Errors are ignored: `load` reports them.
     """
 
     def read() -> dict[str, MirrorConfig]:
@@ -436,8 +441,9 @@ def preload(folder: Path) -> None:
 
 
 def parse(text: str, path: Path) -> MirrorConfig:
-    """Parse `text`, the content of the mirror.toml `path`, with a cache. Raises ConfigError with
-    every problem's place.
+    """Parse `text`, the content of the mirror.toml `path`, and return the settings. Results are cached.
+
+    Raises ConfigError with the place of every problem.
     """
     if (config := _parsed.get(text)) is None:
         if len(_parsed) >= _MOST_PARSED:
@@ -465,9 +471,7 @@ def _parse_uncached(text: str, path: Path) -> MirrorConfig:
 
 
 def with_default_names(directories: tuple[Directory, ...]) -> tuple[Directory, ...]:
-    """Return `directories` with names: each of several defaults to the last part of its path, and a
-    sole one has none.
-    """
+    """Return `directories` with default names: the last part of the path for each of several, none for a sole one."""
     if len(directories) == 1:
         return (replace(directories[0], name=""),)
     return tuple(
@@ -513,9 +517,9 @@ def overlap_error(config: MirrorConfig, state: Path) -> FarmError | None:
 def save(folder: Path, config: MirrorConfig, *, replace_it: bool = False) -> None:
     """Validate `config`, and write it as mirror.toml into `folder`, which is created if needed.
 
-    Raises Refused if it has settings already: its record may belong to the only good replica. `replace_it` allows it,
-    for new settings of the same mirror. What a running agent does not adopt (`AddressMonitor`) counts from its next
-    start.
+    Raises Refused if that file exists, because the folder's state may belong to the only good replica. `replace_it`
+    overwrites the file, for new settings of the same mirror. What a running agent does not adopt (`AddressMonitor`)
+    counts from its next start.
     """
     path = folder / FILE
     if path.exists() and not replace_it:

@@ -53,7 +53,10 @@ class CheckSyntax:
 
 
 def host_port(text: str, default: int | None = None) -> tuple[str, int]:
-    """Split `192.0.2.1:80`, `[2001:db8::1]:80` or `name:80`. Raises ValueError with the end of a sentence."""
+    """Split `192.0.2.1:80`, `[2001:db8::1]:80` or `name:80` into the host and the port.
+
+    The port may be missing if there is a `default`. Raises ValueError with a text that continues a sentence: "is ...".
+    """
     host, colon, port = text.rpartition(":")
     if default is not None and (not colon or text.count(":") > 1) and not host.startswith("["):
         return text.strip("[]"), default

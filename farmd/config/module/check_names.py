@@ -35,9 +35,10 @@ def full_name(kind: CheckKind, target: str) -> str:
 
 
 def with_short_names(checks: Sequence[ModuleCheck], unnamed: Sequence[bool], failover: str) -> list[ModuleCheck]:
-    """Replace the full name of each `unnamed` check by its default name, with a number if that is taken.
+    """Return `checks`, with the unnamed ones renamed from their full names to their shorter default names.
 
-    A check keeps its full name if one of the `failover` rules refers to it.
+    `unnamed` says for each check whether the file gives it no `name`. A name that is taken gets a number. A check keeps
+    its full name if the text of the `failover` rules refers to it.
     """
     taken = {check.resource for check in checks}
     renamed = []

@@ -54,7 +54,10 @@ def with_access_logs(text: str, paths: Sequence[str]) -> str:
 
 
 def with_affinity(text: str, affinity: Affinity | None) -> str:
-    """Return the valid module.toml `text` with this affinity in its rules. Those for single datagrams stay."""
+    """Return the valid module.toml `text` with `affinity` in all its rules, except those with `packet-id`.
+
+    Returns `text` unchanged if `affinity` is None.
+    """
     edits = []
     for i, rule in enumerate(values_of(text).get("rule", ()) if affinity else ()):
         if rule.get("affinity", Affinity.CLIENT_IP) not in (affinity, Affinity.PACKET_ID):
@@ -120,7 +123,8 @@ def _commands(line: str) -> set[str]:
 def _new_ports(old: ModuleConfig, new: ModuleConfig, planned: dict[str, Any]) -> Iterator[Append]:
     """Yield edits that add rules for the ports of `new` that `old` lacks, and checks for those ports and for new sites.
 
-    A person may have replaced the checks of the other ports.
+    `planned` is the parsed TOML of `new`, from which the tables are copied. The checks of the other ports are not
+    added: a person may have replaced them.
     """
     ports = set()
     for rule, table in zip(new.rules, planned.get("rule", ()), strict=True):

@@ -74,7 +74,8 @@ class FailoverRule:
 def parse_rules(text: str, *, has_peer: bool = True) -> tuple[FailoverRule, ...]:
     """Parse all failover rules in `text`. Raise RuleError at the first that cannot be read.
 
-    `has_peer`: the module runs on one of two nodes, and what stands behind `remote.` is about the other one.
+    `has_peer` says that the module runs on two nodes. Only then may a rule name `remote.` resources, those of the other
+    node.
     """
     if len(text) > MAX_TEXT:
         raise RuleError(MAX_TEXT, f"the rules have more than {MAX_TEXT // 1024} KiB", "Shorten them")
@@ -95,8 +96,9 @@ def resources_of(expression: Expression) -> Iterator[str]:
 
 
 def matches(pattern: str, name: str) -> bool:
-    """Return whether the resource `name`, as `class.id` or `remote.class.id`, matches `pattern`
-    from a failover rule.
+    """Return whether the resource `name`, as `class.id` or `remote.class.id`, matches a rule's `pattern`.
+
+    In the pattern, the id `*` or `?` matches any resource of the class.
     """
     if pattern.startswith(REMOTE) is not name.startswith(REMOTE):
         return False
@@ -109,7 +111,10 @@ class _RuleParser:
     """A recursive descent parser for failover rules."""
 
     def __init__(self, text: str, has_peer: bool) -> None:
-        """Split `text` into tokens. Raise RuleError at a character that begins no token."""
+        """Split `text` into tokens. Raise RuleError at a character that begins no token.
+
+        `has_peer` allows resources of the module's other node, which begin with `remote.`.
+        """
         self._has_peer = has_peer
         self._tokens: list[tuple[str, int]] = []
         offset = 0
@@ -164,7 +169,10 @@ class _RuleParser:
         return self._parse_chain("||", partial(self._parse_chain, "&&", self._parse_operand), depth)
 
     def _parse_chain(self, operator: str, inner: Callable[[int], Expression], depth: int) -> Expression:
-        """Parse one or more operands with `inner`, separated by `operator`. A single operand is returned as it is."""
+        """Parse one or more operands with `inner`, separated by `operator`. A single operand is returned as it is.
+
+        `depth`, the level of nesting, is passed on to `inner`.
+        """
         parts = [inner(depth)]
         while self._peek() == operator:
             self._expect(operator)
@@ -172,8 +180,9 @@ class _RuleParser:
         return parts[0] if len(parts) == 1 else Combination(operator, tuple(parts))
 
     def _parse_operand(self, depth: int) -> Expression:
-        """Parse a negation, an expression in parentheses, or a comparison. Raise RuleError if it is
-        nested too deeply.
+        """Parse a negation, an expression in parentheses, or a comparison.
+
+        Raises RuleError for bad syntax, or if the level of nesting `depth` exceeds `MAX_DEPTH`.
         """
         if depth > MAX_DEPTH:
             raise RuleError(
@@ -229,9 +238,7 @@ class _RuleParser:
         self._next += 1
 
     def _expect_word(self, what: str) -> str:
-        """Consume and return the next token if it is a word. Otherwise raise a RuleError that says
-        `what` is missing.
-        """
+        """Consume and return the next token if it is a word; otherwise raise a RuleError that `what` is missing."""
         word = self._peek()
         if not re.match(r"[A-Za-z_]", word):
             raise RuleError(self._next_offset(), f"{what} is missing", _EXAMPLE)

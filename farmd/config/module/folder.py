@@ -32,8 +32,9 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,30}")
 
 
 def load_modules(farm_toml: Path) -> tuple[ModuleConfig, ...]:
-    """Load every module in the folder `modules` beside `farm_toml`, sorted by name. Raises ConfigError with all
-    problems.
+    """Load every module in the folder `modules` beside `farm_toml`, sorted by name; () without that folder.
+
+    Raises ConfigError with the problems of all modules.
     """
     folder = farm_toml.absolute().parent / MODULES
     modules: list[ModuleConfig] = []
@@ -92,8 +93,9 @@ def name_problem(name: str) -> tuple[str, str] | None:
 
 
 def dependency_cycles(modules: Sequence[ModuleConfig]) -> Iterator[Problem]:
-    """Yield a problem for the first cycle of `modules` that wait for each other, since none of them
-    would ever start.
+    """Yield a problem for the first cycle of `modules` that wait for each other, and so would never start.
+
+    Follows only the first of `modules` that each module waits for.
     """
     needs = {
         module.name: [
@@ -149,9 +151,7 @@ class Merge:
         self.file = file.model_copy(update={"vip": vips, "group": groups, "rule": rules})
 
     def problems(self, errors: Sequence[ValidationError]) -> Iterator[Problem]:
-        """Convert the merged file's validation `errors` into problems, each placed at the file of the module that
-        caused it.
-        """
+        """Yield a problem for each of the merged file's validation `errors`, placed at the module that caused it."""
         own_counts = dict(zip(self._homes, self._own, strict=True))
         for error in errors:
             table, index = (error.path[0], error.path[1]) if len(error.path) > 1 else ("", 0)
@@ -162,10 +162,10 @@ class Merge:
 
 
 def without_replaced_rules(text: str, modules: Sequence[ModuleConfig], removed: str) -> str:
-    """Return the farm.toml `text` without the rules that the module named `removed` had replaced, if it is a mirror
-    module.
+    """Return the farm.toml `text` without the rules that the mirror module named `removed` had replaced.
 
-    Such a rule would count again, and spread clients over two databases that know nothing of each other.
+    Such a rule would count again, and spread clients over two databases that know nothing of each other. `modules`
+    still includes that module. If it is no mirror module, `text` is returned unchanged.
     """
     from farmd.config.farm.schema import FarmFile
     from farmd.config.schema_errors import read_shape

@@ -52,9 +52,7 @@ class AgentMetaData:
         return configured[action] or self.timeouts_s.get(action) or _USUAL_TIMEOUT_S
 
     def monitor_every_s(self, agent: OcfAgent) -> float:
-        """Return the time between two monitors of `agent`: the module's setting, else the meta-data's advice, else 10
-        s.
-        """
+        """Return the seconds between two monitors of `agent`: the module's setting, else the meta-data's, else 10."""
         return agent.interval_s or self.interval_s or _USUAL_INTERVAL_S
 
 

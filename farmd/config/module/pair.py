@@ -83,8 +83,9 @@ def mirror_of(config: FarmConfig, module: ModuleConfig, keys: Path) -> MirrorCon
 
 
 def refuse_fixed_changes(module: str, old: PairConfig | None, new: PairConfig | None) -> None:
-    """Raise Refused if `new` changes what a mirror cannot: its first directory, port or image mode, or shrinks its
-    image.
+    """Raise Refused if the settings `new` for the mirror of `module` change what is fixed in `old`.
+
+    The first directory, the port and image mode are fixed, and an image cannot shrink. Does nothing if either is None.
     """
     if not (old and new):
         return
@@ -108,9 +109,10 @@ class StandbyMove(NamedTuple):
 
 
 def standby_move(module: str, old: PairConfig | None, new: PairConfig | None) -> StandbyMove | None:
-    """Return which node of a mirror `new` replaces, compared with `old`; None if the nodes stay.
+    """Return which of the two nodes of `module`'s mirror is replaced from `old` to `new`, and by which node.
 
-    Raises Refused unless one node keeps its position, which is its number in the mirror.
+    Returns None if the nodes stay, or if either settings are None or name no nodes. Raises Refused unless one node
+    keeps its position, which is its number in the mirror.
     """
     if not (old and new and old.nodes and new.nodes) or old.nodes == new.nodes:  # A package may name no nodes.
         return None
@@ -184,8 +186,9 @@ def with_nodes(file: FarmFile, modules: Sequence[ModuleConfig]) -> list[ModuleCo
 
 
 def pair_problems(file: FarmFile, modules: Sequence[ModuleConfig]) -> Iterator[Problem]:
-    """Yield the problems of mirror modules in the cluster `file`: bad names or nodes, and shared
-    ports or directories.
+    """Yield the problems of the mirror modules among `modules` in the cluster that `file` describes.
+
+    They are invalid names or nodes, and a port or directory that two mirrors on one node both use.
     """
     nodes = {member.name for member in file.member if member.role is Role.NODE}
     earlier_mirrors: list[tuple[ModuleConfig, PairConfig]] = []

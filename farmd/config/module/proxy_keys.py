@@ -27,9 +27,10 @@ from farmd.model.refusals import ConnectionLimits
 def with_inherited_keys(
     stored: Sequence[ModuleConfig], in_force: Sequence[ModuleConfig], *, has_filter: bool
 ) -> list[ModuleConfig]:
-    """Return the modules `in_force`, each proxy with the limits and the affinity of its application.
+    """Return the modules `in_force`, each proxy with the client limits and the affinity of its application.
 
-    `stored` are the same modules before `behind_proxies` has removed the rules that the proxies replace.
+    `stored` are the same modules before `behind_proxies` has removed the rules that the proxies replace. A proxy's own
+    limits and cookie win. Limits are inherited only if the cluster has the packet filter (`has_filter`).
     """
     stored_rules = {module.name: module.rules for module in stored}
     by_name = {module.name: module for module in in_force}
@@ -54,7 +55,10 @@ def with_inherited_keys(
 
 
 def _sparing_trusted_proxies(limits: ConnectionLimits | None, proxy: ModuleConfig) -> ConnectionLimits | None:
-    """Exempt a CDN from the limits, because the filter would count all its visitors as one client."""
+    """Return `limits` with the trusted proxies of the module `proxy`, such as a CDN, exempted; None stays None.
+
+    The filter would count all of a CDN's visitors as one client.
+    """
     if limits is None or proxy.proxy is None:
         return limits
     return replace(limits, exempt=tuple(dict.fromkeys((*limits.exempt, *proxy.proxy.trusted_proxies))))

@@ -101,8 +101,9 @@ def _behind_proxy(application: ModuleConfig, port: int, proxy: ModuleConfig) -> 
 
 
 def _direct_check(check: ModuleCheck, port: int) -> ModuleCheck:
-    """Return `check` redirected past the proxy to the application's `port`. An HTTP check asks the same page without
-    TLS.
+    """Return `check` redirected past the proxy to the application's `port`, without TLS.
+
+    An HTTP check asks for the same page, and no longer expects a redirect's status.
     """
     host = check.endpoint()[0]
     place = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

@@ -64,9 +64,7 @@ def review(folder: Path, warn: Warn) -> ModuleConfig:
 
 
 def build_fault(check: ModuleCheck) -> Finding | None:
-    """Return a finding if the arguments, pattern or DNS question of `check` cannot be parsed into a
-    probe; else None.
-    """
+    """Return a finding if the arguments, pattern or DNS question of `check` cannot be parsed; else None."""
     kinds = {
         CheckKind.SCRIPT: (file_findings.CHECK_ARGUMENTS, check.argument_words, check.arguments),
         CheckKind.PROCESS: (file_findings.CHECK_PATTERN, check.argument_pattern, check.arguments),
@@ -132,8 +130,9 @@ def _check_findings(module: ModuleConfig) -> Iterator[Finding]:
 
 
 def _package_findings(folder: Path) -> Iterator[Finding]:
-    """Yield findings about the SafeKit package in `folder`: a module.toml beside it, unknown phases, nameless
-    processes.
+    """Yield findings about the SafeKit package in `folder`; nothing if the folder holds no such package.
+
+    They are a module.toml beside the package, unknown phases, and processes without a name.
     """
     if not is_package(folder):
         return
@@ -161,8 +160,9 @@ def _traffic_problems(module: ModuleConfig) -> Iterator[Problem]:
 
 
 def _refusal(findings: Sequence[Finding], folder: Path) -> ConfigError:
-    """Build one ConfigError from `findings`. Each is placed where its file in `folder` first has
-    the finding's `value`.
+    """Build one ConfigError from the non-empty `findings` about the module in `folder`.
+
+    Each problem points at the place where the finding's file first has the finding's `value`.
     """
     problems = []
     for finding in findings:
