@@ -56,7 +56,11 @@ class CloneMonitor(Controller):
             await super().run()
 
     async def step(self) -> StepResult:
-        """Return a warning for each clone of a node. While there is none, first wait for a foreign datagram."""
+        """Return a warning for each clone of a node: a server that sends its heartbeats from a foreign address.
+
+        While there is no suspect, first wait for a datagram from an unknown source. A sender counts after `_IN_A_ROW`
+        steps in a row, and is then logged as an event.
+        """
         if not self._counts and not self._open_findings.shown:
             with select.epoll() as poller:
                 for capture in self._capture_sockets:

@@ -39,7 +39,11 @@ class GatewayMonitor(Controller):
         engine: EngineSupervisor,
         lockout: Lockout,
     ) -> None:
-        """Set up the probes. `facts` returns the interface towards the gateway, whose MAC address may change."""
+        """Set up the probes of the router `gateway`, whose results go to `engine`.
+
+        `facts` returns the interface towards the gateway, whose MAC address may change. `lockout` says whether this
+        node may serve alone at all.
+        """
         super().__init__()
         self._facts = facts
         self._config = replace(config, gateway=gateway)
@@ -68,7 +72,11 @@ class GatewayMonitor(Controller):
         return False
 
     async def step(self) -> StepResult:
-        """Probe the gateway, and tell the engine the result. A node that is locked out reports no answer."""
+        """Probe the gateway, and tell the engine whether it answered.
+
+        A node that must not serve alone, because it was removed or has just booted, sends no probe and reports no
+        answer.
+        """
         may_be_alone = await self._lockout.may_be_alone()
         asked_ns = boot_ns()
         answers = may_be_alone and await gateway_answers(self._config, self._facts(), _EVERY_S)

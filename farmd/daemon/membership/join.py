@@ -199,9 +199,10 @@ class ClusterAdmission(Controller):
 
 
 def newcomer(config: FarmConfig, asked: NewMember, replaced: Member | None) -> NewMember:
-    """Return the node that `asked` to join, with the id of the node `replaced` or else the lowest free id.
+    """Return the entry for farm.toml of the server that `asked` to join the cluster `config`.
 
-    Raises Refused if its name or address is taken.
+    It gets the lowest free id, or else the name, id and role of the node that it replaces, `replaced`. Raises Refused
+    if its name or address is taken, or the cluster is full.
 
     A member may join again with its own name and address: its first join was cut short, or it was reinstalled. Its
     engine cannot be running, because the joining server answers on the engine's port.

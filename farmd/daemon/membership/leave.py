@@ -51,9 +51,10 @@ _PATIENCE_S = 1.0
 
 
 async def missed_by_peer(config: FarmConfig, nodes: ClusterNodes) -> str | None:
-    """Ask the other of two nodes whether it reaches the tiebreaker and the gateway.
+    """Ask the other of two nodes whether it reaches the tiebreaker and the gateway, and return which it misses.
 
-    Returns the name of the one that it does not reach, "" if none is missing, and None if that node cannot be asked.
+    The result is a phrase such as "for node2, the tiebreaker". It is "" if the node misses neither or the cluster needs
+    neither, and None if the node cannot be asked.
     """
     if config.profile is not Profile.AVAILABLE and not has_tiebreaker(config):
         return ""
@@ -86,10 +87,11 @@ class Departure:
         missed_here: Callable[[], str] = lambda: "",
         probe_store: Callable[[], str] | None = None,
     ) -> None:
-        """Store the callbacks. `movable` returns the modules that run on this node and move away when it is drained.
+        """Prepare to take this node out of the cluster; nothing happens until `begin` or `resume`.
 
-        `missed_here` names the store or gateway if it does not answer this server.
-        `probe_store`: see `TiebreakerController`.
+        `movable` returns the modules that run on this node and move away when it is drained. `missed_here` names the
+        tiebreaker or gateway if it does not answer this node. `probe_store` tries a write to the tiebreaker's store,
+        and returns its fault or "".
         """
         self._nodes = nodes
         self._missed_here = missed_here
@@ -111,7 +113,11 @@ class Departure:
         """The text that this process has written into the file `_MARK`."""
 
     def begin(self, within_s: float, *, force: bool = False) -> None:
-        """Begin to drain, and leave within `within_s` seconds; with `force` even if the farm needs this node."""
+        """Begin to drain this node in the background, and leave the cluster within `within_s` seconds.
+
+        With `force`, leave even if the cluster needs this node. A departure that is under way is replaced. Modules that
+        must move get at least `_HANDOVER_NS`.
+        """
         if self._task is not None:
             self._task.cancel()
         self._until_ns = boot_ns() + round(within_s * 1e9)
@@ -122,9 +128,9 @@ class Departure:
         self._task.add_done_callback(lambda _: polled.set())
 
     async def has_drained(self) -> bool | None:
-        """Wait for the departure's first attempt, and return whether this node then takes no new clients.
+        """Wait for the first attempt to drain this node after `begin`, and return whether it takes no new clients.
 
-        Returns None if no view names the departure yet.
+        Returns None if the cluster has not agreed on the departure in a view yet.
         """
         await self._has_polled.wait()
         return self._is_drained if self._is_agreed else None
@@ -152,7 +158,10 @@ class Departure:
         return None
 
     def resume(self) -> None:
-        """Resume a departure that a restart of farmd has just interrupted."""
+        """Resume this node's departure from the cluster, if a restart of farmd has interrupted one.
+
+        Does nothing after a reboot, or more than `_RESTART_S` after the departure's deadline.
+        """
         with suppress(OSError, ValueError):
             mark = self._mark.read_text()
             boot, until_ns, *_ = mark.split()
@@ -167,7 +176,11 @@ class Departure:
         return self._engine.leaving or (self._task is not None and not self._task.done())
 
     def take_back(self) -> None:
-        """Cancel the departure after `farmctl undrain` on this node. This works even if no view names it yet."""
+        """Cancel this node's pending departure from the cluster, as after `farmctl undrain`, and log that it stays.
+
+        This works even if no view names the departure yet. Does nothing if none is pending, or the node is already
+        leaving.
+        """
         if self._task is not None and not self._engine.leaving and self._task.cancel():
             self._task = None
             self._abandon(LEAVE_CALLED_OFF.error(me=self._config.me.name))
@@ -222,7 +235,10 @@ class Departure:
             self._emit(EventType.LEAVE_FAILED, str(error))
 
     async def _why_needed(self) -> FarmError | None:
-        """Return the error that says why this node must stay in the cluster now, or None if it may leave."""
+        """Return the error that says why this node must stay in the cluster now, or None if it may leave.
+
+        If other nodes are leaving too, first wait some seconds, so that nodes decide in the order of their ids.
+        """
         undone, unreachable = await self.undone(), await self.unreachable()
         try:
             view = (await self._engine.report()).view
@@ -262,9 +278,10 @@ class Departure:
         return self._me not in view.departures.waiting
 
     async def _poll_drain(self, report: EngineReport) -> bool:
-        """Return whether this node has no connections left. Raises FarmError.
+        """Advance this node's drain for its departure, and return whether it may go: it has no connections left.
 
-        The first calls submit the departure until a view names it, and return False.
+        Until a view names the departure, submit it to the engine and return False. Then keep the file that marks it up
+        to date. Return True at once if the view in the engine's `report` lacks this node. Raises FarmError.
         """
         view = report.view
         if view is None or self._me not in view.members:

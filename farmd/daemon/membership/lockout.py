@@ -89,7 +89,11 @@ class Lockout(Controller):
         self._update_consent(report, meets_peer=False in answers)
 
     def _update_consent(self, report: EngineReport, *, meets_peer: bool) -> None:
-        """Update the consent to serve alone after a boot; revoke it if this node was removed."""
+        """Record whether this node may serve alone after a boot; never if it was removed from the cluster.
+
+        `meets_peer` says that the other node has answered, and the engine's `report` whether this node has a lease.
+        Does nothing unless the gateway decides who serves alone.
+        """
         if self._consent is not None and self._is_out:
             self._consent.revoke()
         elif self._consent is not None:

@@ -24,7 +24,10 @@ PausesByDay = Mapping[date, SeenPauses]
 
 
 def with_seen(days: PausesByDay, today: date, seen: SeenPauses) -> PausesByDay:
-    """Return the pauses `days` with `seen` merged into `today`, and without the days older than `_KEPT`."""
+    """Return the history `days` with the engine's new pauses `seen` merged into the entry for `today`.
+
+    The longest pauses are kept and the observed times added. Days older than `_KEPT` are dropped.
+    """
     old = days.get(today, SeenPauses(0, 0, 0))
     merged = SeenPauses(
         old.observed_ns + seen.observed_ns, max(old.engine_ns, seen.engine_ns), max(old.heartbeat_ns, seen.heartbeat_ns)
@@ -55,6 +58,7 @@ class PauseHistory(Controller):
     every_s = 10.0
 
     def __init__(self, config: ClusterConfig, take: Callable[[], Awaitable[SeenPauses]]) -> None:
+        """Load the saved pauses. `take` returns the pauses that the engine has seen since its previous call."""
         super().__init__()
         self._timing, self._take = config.timing, take
         self._file: StateFile[PausesByDay] = StateFile(config.state_dir / "pauses.json", {}, _decode, _encode)
@@ -67,7 +71,10 @@ class PauseHistory(Controller):
             self._file.try_write(self._days)
 
     async def step(self) -> StepResult:
-        """Add the pauses that the engine has seen since the last step, and return the longest for the status."""
+        """Add the pauses that the engine has seen since the last step, and return the longest for the status.
+
+        The history is saved when today has a longer pause than before, and otherwise every `_WRITE_S` seconds.
+        """
         seen, today = await self._take(), datetime.now(UTC).date()
         self._days = days = with_seen(self._days, today, seen)
         saved = self._written.get(today)

@@ -33,6 +33,7 @@ class SavedWeights(Controller):
     def __init__(
         self, config: FarmConfig, engine: EngineSupervisor, store: ConfigStore, wants_to_leave: Callable[[], bool]
     ) -> None:
+        """Prepare to save drains and weights in `store`. `wants_to_leave` returns whether this node is departing."""
         super().__init__()
         self._config, self._engine, self._store = config, engine, store
         self._wants_to_leave = wants_to_leave

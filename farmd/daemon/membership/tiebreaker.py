@@ -76,6 +76,11 @@ class StoreChange:
     """
 
     def __init__(self, configs: LocalConfigs, report: Callable[[], Awaitable[EngineReport]]) -> None:
+        """Read from the state folder which tiebreaker store both nodes have agreed on.
+
+        `report` fetches the engine's report. If the store is being changed and no engine serves, the agreement is
+        erased on the disk.
+        """
         self._configs, self._report = configs, report
         config = configs.current.config
         self._me, self._store, self._path = config.me, config.tiebreaker, config.state_dir / _AGREED
@@ -93,7 +98,10 @@ class StoreChange:
         return self._configs.newest.config.tiebreaker != self._store
 
     async def may_ask(self) -> bool:
-        """Return whether this node may ask its store for the vote now. Raises FarmError if no engine answers."""
+        """Return whether this node may ask the tiebreaker's store for its vote: not while the peer may ask another.
+
+        Also saves in the background which store both nodes have agreed on. Raises FarmError if no engine answers.
+        """
         is_allowed = True
         if self._is_moving or not self._agreement.is_agreed:
             report = await self._report()
@@ -114,9 +122,9 @@ class StoreChange:
             self._written = text
 
     async def finding(self) -> Finding | None:
-        """Return a finding that says why this node may not ask its store, or still needs the old one.
+        """Return a finding that says why this node may not ask the tiebreaker's store, or still needs the old one.
 
-        Returns None if the tiebreaker is not being moved.
+        Returns None if the tiebreaker is not being moved to another store, or the engine does not answer.
         """
         try:
             if await self.may_ask():
@@ -145,7 +153,11 @@ class TiebreakerController(Controller):
         change: StoreChange,
         gives_way: Callable[[], bool],
     ) -> None:
-        """Prepare to ask the store. `gives_way` returns whether this node serves alone although the peer should."""
+        """Prepare to ask the tiebreaker's store for its vote on behalf of `engine`.
+
+        `lockout` and `change` can forbid asking: after this node's removal, and while the store is changed. `gives_way`
+        returns whether this node serves alone although its modules belong on the peer.
+        """
         super().__init__()
         self._gives_way = gives_way
         self._config = config
@@ -165,9 +177,10 @@ class TiebreakerController(Controller):
         return "the tiebreaker" if self._error or self._write_error else ""
 
     def probe_store(self) -> str:
-        """Try a write to the store now, and return the fault that the peer may not know yet, or "". Blocks.
+        """Try a write to the tiebreaker's store now, and return in words a fault that the peer may not know yet.
 
-        The peer's last write may be minutes old, and its last read `POLL_NS`.
+        Return "" if the write works, or if the store has been silent so long that the peer has noticed. The peer's last
+        write may be minutes old, and its last read `POLL_NS`. Blocks.
         """
         try:
             self._try_write(self._open_store())
@@ -190,9 +203,10 @@ class TiebreakerController(Controller):
         return ControllerStatus((ThirdVoteData(store=self._config.tiebreaker, answers=not cause),), findings=findings)
 
     async def run(self) -> None:
-        """Get the tiebreaker's vote for each engine in turn, until cancelled.
+        """Ask the tiebreaker's store for its vote whenever this node's engine needs it, until cancelled.
 
-        Raises BadRequest or OSError if the file with the store's credentials is not in order.
+        Goes on with the next engine if one is replaced. Raises BadRequest or OSError if the file with the store's
+        credentials is not in order.
         """
         try:
             store = self._open_store()
@@ -235,12 +249,20 @@ class TiebreakerController(Controller):
         return any(peer.state is MemberState.LEFT for peer in (await self._engine.report()).peers)
 
     async def _should_ask(self, *, is_wanted: bool) -> bool:
-        """Return whether to ask the store for the vote. `is_wanted` says that the engine has lost its peer."""
+        """Return whether to ask the tiebreaker's store for its vote now.
+
+        True only if `is_wanted`, which says that the engine has lost its peer, and neither a change of the store nor
+        this node's removal forbids it. `is_wanted` is remembered for the status.
+        """
         self._is_needed = is_wanted
         return await self._change.may_ask() and is_wanted and await self._lockout.may_be_alone()
 
     async def _carry_out(self, store: RegisterStore, voice: Tiebreaker, command: VoteCommand) -> list[VoteCommand]:
-        """Carry out the state machine's `command` on `store` or the engine, and return the commands that follow."""
+        """Carry out a `command` of the state machine `voice`, and return the machine's next commands.
+
+        A granted vote is passed to the engine; a read or write goes to `store`. A failure of the store is remembered
+        for the status and told to the machine, not raised.
+        """
         if isinstance(command, GrantVote):
             await self._engine.call(TiebreakerVote(command.until_ns, self._config.tiebreaker))
             return []
@@ -255,9 +277,11 @@ class TiebreakerController(Controller):
         return voice.read(boot_ns(), answer) if isinstance(answer, VoteRecord) else voice.wrote(boot_ns(), answer)
 
     async def _ask_with_timeout(self, store: RegisterStore, command: ReadVote | WriteVote) -> VoteRecord | bool:
-        """Carry out the read or write `command` in a thread. Raises FarmError if the store is silent for `_ANSWER_S`.
+        """Carry out `command` on `store` in a thread; return the vote's record for a read, or whether a write
+        succeeded.
 
-        Only one request runs at a time, because a hanging file server blocks each thread that asks it.
+        Raises FarmError if the store is silent for `_ANSWER_S`, or an earlier request still hangs. Only one request
+        runs at a time, because a hanging file server blocks each thread that asks it.
         """
         if self._asking is None or self._asking.done():
             self._asking = asyncio.create_task(in_loose_thread(lambda: self._ask_store(store, command)))
@@ -267,7 +291,11 @@ class TiebreakerController(Controller):
         raise no_answer(self._config.tiebreaker, f"no answer came within {_ANSWER_S:g} s")
 
     def _ask_store(self, store: RegisterStore, command: ReadVote | WriteVote) -> VoteRecord | bool:
-        """Carry out `command` on `store`: return the vote's record for a read, or whether a write succeeded. Blocks."""
+        """Carry out `command` on `store`: return the vote's record for a read, or whether a write succeeded. Blocks.
+
+        A read may write, too: it re-marks a record written with former keys, and now and then tests whether the store
+        takes writes. Raises Refused if the record was written with unknown keys.
+        """
         if isinstance(command, ReadVote):
             self._held = store.read(self._register)
             self._marks.check(self._held)
@@ -292,7 +320,10 @@ class TiebreakerController(Controller):
             self._write_error, self._next_write_ns = f"It can read but not write {error}", 0
 
     def _swap(self, store: RegisterStore, new: VoteRecord) -> bool:
-        """Write the vote's record `new` by compare-and-swap. Return False if somebody else has changed it meanwhile."""
+        """Write `new` as the record of the tiebreaker's vote in `store`, by compare-and-swap.
+
+        Return False if somebody else has changed the record since this node last read or wrote it.
+        """
         text = json.dumps({"holder": new.holder, "count": new.count, "keys": self._marks.now})
         held = store.swap(self._register, self._held, text.encode())
         self._held, self._write_error = held or self._held, ""
@@ -350,7 +381,10 @@ def _key_fingerprint(key: bytes) -> str:
 
 
 def _parse_record(held: StoredValue) -> VoteRecord:
-    """Parse the tiebreaker's stored vote `held`. Raises ValueError if the store holds something else."""
+    """Parse the record of the tiebreaker's vote from the stored value `held`; an empty record if nothing is stored.
+
+    Raises ValueError if the store holds something else.
+    """
     if not held.data:
         return VoteRecord()
     try:

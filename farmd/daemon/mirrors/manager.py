@@ -148,7 +148,9 @@ class Mirrors(Controller):
     ) -> None:
         """Declare the routes. `folder` has a subfolder for each mirror, and may be missing until the first is created.
 
-        `slack`: see `Timing.slack`. `emits_found`: whether an agent that runs already gets `mirror.process.found`.
+        `launcher` starts the agents, and `servers` gives node names for messages. `slack` multiplies the time limits
+        for slow machines; see `Timing.slack`. `emits_found` says whether to log `mirror.process.found` for an agent
+        that runs already.
         """
         super().__init__(emit)
         self.routes = (
@@ -232,7 +234,10 @@ class Mirrors(Controller):
             await asyncio.to_thread(self._create_folder, await with_real_paths(config))
 
     async def keep_running(self, config: MirrorConfig) -> None:
-        """Start a mirror that exists, and keep it running from now on."""
+        """Save `config` for a mirror that exists already, start its agent, and keep it running from now on.
+
+        Returns once the agent knows its role. Raises FarmError if it does not start.
+        """
         await self.update(config)
         await self._start(config.name)
 
@@ -242,7 +247,11 @@ class Mirrors(Controller):
         await self._start(name)
 
     async def update(self, config: MirrorConfig) -> None:
-        """Save a mirror's `config` if it has changed. `AddressMonitor` says which changes a running agent adopts."""
+        """Save `config` as the settings of an existing mirror, if they differ.
+
+        The mirror keeps its present directories, and takes from those of `config` only the image size. `AddressMonitor`
+        says which changes a running agent adopts.
+        """
         old = self._config(config.name)
         first = replace(old.directories[0], image_bytes=config.image_bytes)
         if old != (new := replace(config, directories=(first, *old.directories[1:]))):
@@ -261,7 +270,11 @@ class Mirrors(Controller):
         return module_mirrors
 
     async def drop(self, name: str) -> bool:
-        """Stop and remove a mirror. Returns False if its files stay in an image. Raises FarmError if it is in use."""
+        """Stop the mirror `name` and remove it by force, leaving its files in an ordinary directory.
+
+        Return True, or False if the files could not be moved out of the mirror's image. Raises FarmError if the mirror
+        is in use.
+        """
         if (await self.status(name))["role"] != "stopped":
             await self.stop(name, VerbOptions(for_removal=True))
         return not (await self._remove(name, force=True))["keeps_image"]
@@ -331,16 +344,20 @@ class Mirrors(Controller):
         return await self.command(name, verb, body)
 
     async def _set_restoring(self, name: str, *, begins: bool) -> Mapping[str, Any]:
-        """Set (if `begins`) or clear the mark that a backup is being restored into the mirror `name`."""
+        """Set (if `begins`) or clear the mark that a backup is being restored into the mirror `name`.
+
+        Wakes the mirror's module, which does not start while the mark is set, and returns the API's answer.
+        """
         with writing(self.folder(name), "See whether that disk is full or read-only"):
             await asyncio.to_thread(self._set_marker, name, RESTORING, is_set=begins)
         self._modules[name].on_news()
         return {"accepted": True, "text": f"{name} {'waits for a backup' if begins else 'may start again'}"}
 
     async def _start(self, name: str) -> Mapping[str, Any]:
-        """Start the agent of the mirror `name`, mark the mirror as wanted, and wait until the agent knows its role.
+        """Start the agent of the mirror `name`, wait until it knows its role, and return the API's answer.
 
-        If it were marked first, `run` would repeat a failed start.
+        The mirror is marked as meant to run only after the start: else `run` would repeat a failed one. Raises
+        FarmError.
         """
         self._config(name)  # Raises if mirror.toml has an error, and names its line.
         await self._process(name).start()
@@ -365,7 +382,11 @@ class Mirrors(Controller):
         raise MIRROR_NOT_READY.error(mirror=name, within_s=_START_S * self._slack)
 
     async def stop(self, name: str, body: VerbOptions = NO_OPTIONS) -> Mapping[str, Any]:
-        """Stop the agent of the mirror `name` for good. If the agent refuses, the mirror stays wanted."""
+        """Stop the agent of the mirror `name` so that farmd does not restart it, and return the API's answer.
+
+        `body` has the command's options, such as `force`. Raises FarmError if the agent refuses, which leaves the
+        mirror meant to run, or if it neither ran nor was meant to.
+        """
         if (first := FirstAgent(self.folder(name))).runs():
             return await asyncio.to_thread(first.stop, force=bool(body.force))
         was_wanted = self._is_wanted(name)
@@ -385,9 +406,10 @@ class Mirrors(Controller):
         return answer
 
     async def _remove(self, name: str, *, force: bool) -> Mapping[str, Any]:
-        """Remove the folder and guard mounts of the mirror `name`. Its replica's files stay.
+        """Remove the folder and guard mounts of the stopped mirror `name`, and return the API's answer.
 
-        For `force`, see `check_removal`.
+        The replica's files stay; `keeps_image` in the answer says that they are still inside its image. `force`
+        overrides the refusals of `check_removal`. Raises FarmError if the mirror runs, or the removal fails.
         """
         folder, config = (self._folder / name).resolve(), self._config(name)
         unit, log = f"farm-mirror-removal@{name}.service", self._folder / f".{name}.removal"
@@ -426,9 +448,9 @@ class Mirrors(Controller):
         return {"accepted": True, "text": text, "mirror": config.mirror, "keeps_image": keeps_image}
 
     async def command(self, name: str, verb: str, body: VerbOptions = NO_OPTIONS) -> Mapping[str, Any]:
-        """Send the command `verb` to the agent of the mirror `name`, and wait until it is carried out.
+        """Send the command `verb` with the options `body` to the agent of the mirror `name`, and return its answer.
 
-        Raises FarmError with the reason of a refusal.
+        Waits until the command is carried out. Raises FarmError with the reason of a refusal.
         """
         try:
             answer = await RunVerb(verb, body).send(self._process(name).ask, within_s=_COMMAND_S)
@@ -458,16 +480,17 @@ class Mirrors(Controller):
         return self._is_wanted(name) and not self._process(name).failure
 
     async def is_replaced(self, name: str, *, by_register: bool = False) -> bool:
-        """Return whether the register of the mirror `name` shows that the other node has taken over.
+        """Return whether the primary record (register) of the mirror `name` shows that the other node has taken over.
 
-        Unless `by_register`, it is also True if this replica is not the primary. Raises FarmError.
+        Unless `by_register`, it is also True if this replica is not the primary. Asks the mirror's agent, and raises
+        FarmError if that fails.
         """
         return await IsReplaced(by_register).send(self._process(name).ask, within_s=_REGISTER_S)
 
     # ---- one mirror ----
 
     async def status(self, name: str, within_s: float = _STATUS_S) -> AgentStatus:
-        """Return the status of the mirror `name`, from its agent if that answers.
+        """Return the status of the mirror `name`, from its agent if that answers within `within_s` seconds.
 
         `role` is `stopped` if no agent runs, and `silent` if it does not answer; `why` then has the reason.
         """
