@@ -61,17 +61,17 @@ class ReplicaLeft:
 
     @property
     def is_stale(self) -> bool:
-        """Whether this replica may not be promoted because the register names newer data."""
+        """Whether this replica may not be promoted because the primary record names newer data."""
         return self.mirror.get("promotion_refused") == REPLICA_STALE.code
 
     @property
     def lacks_record(self) -> bool:
-        """Whether this replica may not be promoted because the register is blank, or older than the replica."""
+        """Whether this replica may not be promoted because the primary record is blank, or older than the replica."""
         return self.mirror.get("promotion_refused") == ARBITER_IS_NEW.code
 
     @property
     def lacks_arbiter(self) -> bool:
-        """Whether this replica's promotion waits for a register that does not answer."""
+        """Whether this replica's promotion waits because the holders of the primary record do not answer."""
         codes = (finding["code"] for finding in self.mirror.get("findings", ()))
         return self.mirror["role"] == "claiming" and ARBITER_FAILED.code in codes
 

@@ -71,7 +71,11 @@ class ClusterDiagnosis:
         return [service.name for service in self.services if service.state is state]
 
     def updated(self, story: StoryData) -> StoryData:
-        """Return `story` without its sentence that a service has not recovered yet, if the service has by now."""
+        """Return the failover `story` without its sentence that the fault lasts, if it is over by now.
+
+        The fault is over if the cluster is healthy, or the story's node serves its service again. The story then no
+        longer asks for help.
+        """
         whole = completed_story(story)
         if whole["present"] and (self.is_healthy or story["nodes"][0] in self.of(story["about"]).nodes):
             kept = [sentence for place, sentence in enumerate(whole["sentences"]) if place != whole["lasting"]]

@@ -70,7 +70,7 @@ def proxied_requests(name: str, statuses: Mapping[str, FarmStatus]) -> ProxiedRe
 
 
 def is_about_rule(problem: ProblemData, rule: RuleData) -> bool:
-    """Return whether a problem is a failed probe of this rule."""
+    """Return whether `problem` is a failed probe of the VIP, protocol and port of `rule`."""
     values = problem.get("values", {})
     return "server" in values and all(values.get(key) == rule.get(key) for key in ("vip", "protocol", "port"))
 

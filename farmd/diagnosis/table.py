@@ -83,7 +83,10 @@ def service_table(
 def _traffic(
     statuses: Mapping[str, FarmStatus], service: str, *, has_rules: bool
 ) -> tuple[dict[str, TrafficRates], TrafficRates | None]:
-    """Return a service's traffic on each node where it is measured, and on all of those together."""
+    """Return the traffic of `service` as (rates by node, sum of all nodes); the sum is None if none measures it.
+
+    Behind a proxy the proxies' counts are used. Otherwise traffic is measured only if the service `has_rules`.
+    """
     if proxied := proxied_requests(service, statuses):
         return {node: proxied.rates([node]) for node in proxied.nodes}, proxied.rates(proxied.nodes)
     parts = {}
@@ -148,7 +151,8 @@ def _node_state(
 ) -> NodeStanding | MemberState:
     """Return the state to show for `member` in the row of `service`, such as serving, standby or faulty.
 
-    `status` is that node's own, or None if it gave none. `causes` are those that concern the node.
+    `status` is that node's own, or None if it gave none. `causes` are those that concern the node. `is_pair` says that
+    the service is mirrored, so that its serving node is shown as primary.
     """
     node = member["name"]
     if member["state"] != MemberState.UP:
@@ -168,7 +172,10 @@ def _node_state(
 
 
 def _state_for_cause(cause: ProblemCause, *, serves: bool) -> NodeStanding | None:
-    """Return the state that `cause` gives a node in the table, such as slow or faulty; None if it changes nothing."""
+    """Return the state that `cause` gives a node in the table, such as slow or faulty; None if it changes nothing.
+
+    `serves` says that the node serves the row's service.
+    """
     from farmd.diagnosis.links import STANDBY_BEHIND  # Only where there is a cause.
 
     if cause.code in STANDBY_BEHIND:

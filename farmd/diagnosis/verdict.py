@@ -63,7 +63,11 @@ class HealthJudge:
         not_serving: Sequence[ObservedFinding],
         stand_in: Callable[[ObservedFinding], ObservedFinding],
     ) -> None:
-        """Sort the findings into errors, risks and warnings. `stand_in` maps a finding to the one that replaces it."""
+        """Sort the findings into errors, risks and warnings.
+
+        `problems` are those of all nodes, and `not_serving` name the mirrors, rules and nodes that do not serve.
+        `stand_in` maps a finding to the one that makes it redundant, or to itself.
+        """
 
         def without_repeats(observations: Iterable[ObservedFinding]) -> list[ObservedFinding]:
             """Return `observations` replaced by their stand-ins, each once, without steps of rolling operations."""
@@ -99,7 +103,7 @@ class HealthJudge:
         ]
 
     def judge(self, service: Serving) -> tuple[ServiceState, ObservedFinding | None, Mapping[str, ServiceFate]]:
-        """Return a service's state, its gravest problem, and what the failure of each node would do to it."""
+        """Return (state, gravest problem or None, effect of each node's failure by node name) for `service`."""
         if service.is_stopped and not service.nodes:
             return ServiceState.STOPPED, None, {}
         faults = [fault for fault in (*self._errors, *self._not_serving, *self._risks) if self._affects(fault, service)]

@@ -99,11 +99,10 @@ def cluster_verdict(socket: Path) -> ClusterDiagnosis:
 
 
 def mirrors(socket: Path) -> list[MirrorData]:
-    """Return the status of this server's mirrors, except idle ones of stopped modules.
+    """Return the status of this server's mirrors from the farmd at `socket`, except idle ones of stopped modules.
 
-    Raises FarmError if farmd does not answer.
-
-    A mirror is `wanted` only once it has started. Here the mirror of a module that should run is `wanted`, too.
+    farmd calls a mirror `wanted` only once it has started. In the result, the mirror of a module that should run is
+    `wanted`, too. Raises FarmError if farmd does not answer.
     """
     status = Client(socket).status().data
     modules = {module["name"]: module["wanted"] for module in status.get("modules", [])}

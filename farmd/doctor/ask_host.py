@@ -72,9 +72,10 @@ def _lines(path: Path) -> list[str]:
 
 
 def _try_loading(programs: dict[Path, tuple[str, ...]]) -> tuple[str | None, str]:
-    """Load `programs` as a test, and return the kernel's refusal and the next step; (None, "") if they load.
+    """Load BPF `programs` as a test, and return (the kernel's refusal, the remedy); (None, "") if they load.
 
-    Root may load what the unit may not, so the trial has only the unit's capabilities.
+    `programs` has the program names by object file. Root may load what farmd's unit may not, so the test has only the
+    unit's capabilities.
     """
     try:
         with libc.only_capabilities(NEEDED.values()):

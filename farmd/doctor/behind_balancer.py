@@ -52,7 +52,10 @@ def check_link(facts: LinkFacts, on_host: bool) -> Iterator[Diagnosis]:
 
 
 def check_vip(facts: VipFacts, on_host: bool, running: bool) -> Diagnosis:
-    """Judge whether this host has a VIP on some interface, as it must if packets arrive for that VIP (`on_host`)."""
+    """Judge whether this host has a VIP on some interface.
+
+    It must if `on_host` says that packets arrive addressed to that VIP, and `running` that farmd runs here.
+    """
     where = ", ".join(facts.on)
     if facts.on:
         return ok("vip-place", f"{facts.address} is on {where}, so the kernel takes packets for it")

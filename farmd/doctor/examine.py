@@ -73,7 +73,10 @@ def bare() -> Iterator[Diagnosis]:
 
 
 def daemon_and_mirrors(server: ServerConfig, *, is_in_farm: bool) -> Iterator[Diagnosis]:
-    """Yield diagnoses of this server's mirrors, or that farmd does not answer although it is needed."""
+    """Yield diagnoses of this server's mirrors, or that farmd does not answer although it is needed.
+
+    farmd is needed if the server has mirrors, or `is_in_farm` says that it is a member of a cluster.
+    """
     try:
         for mirror in ask_farm.mirrors(server.api_socket):
             yield farm.mirror(mirror)
@@ -97,7 +100,7 @@ def daemon_and_mirrors(server: ServerConfig, *, is_in_farm: bool) -> Iterator[Di
 def of_cluster(server: ServerConfig, *, has_failed: bool) -> Iterator[Diagnosis]:
     """Yield the cluster's verdict on each service, and its notable problems, as diagnoses.
 
-    If a check `has_failed`, errors that may only repeat it are left out.
+    `has_failed` says that an earlier check of the doctor has failed. Errors that may only repeat it are then left out.
     """
     health = ask_farm.cluster_verdict(server.api_socket)
     yield from (
@@ -121,7 +124,11 @@ def of_cluster(server: ServerConfig, *, has_failed: bool) -> Iterator[Diagnosis]
 
 
 def flooding(config: FarmConfig, seconds: float) -> Iterator[Diagnosis]:
-    """Run the flooding test for `seconds` on each of the filter's interfaces in turn, and yield its diagnoses."""
+    """Test for `seconds` on each client interface whether frames for the virtual MAC reach all nodes.
+
+    Yields a diagnosis for each interface and peer. Delivery `directed` needs no test and passes at once. Raises
+    FarmError with delivery `external`.
+    """
     if config.delivery is Delivery.EXTERNAL:
         raise FLOOD_TEST_NOT_NEEDED.error()
     if config.delivery is Delivery.DIRECTED:
@@ -181,7 +188,10 @@ def _behind_balancer(config: FarmConfig) -> Iterator[Diagnosis]:
 
 
 def _vips(config: FarmConfig, links: tuple[InterfaceFacts, ...], attached: bool) -> Iterator[Diagnosis]:
-    """Yield for each VIP whether it is in the right place, and whether another host on `links` claims it."""
+    """Yield for each VIP whether it is in the right place, and whether another host on `links` claims it.
+
+    `attached` says that the filter is attached, so that farmd has started.
+    """
     for facts in ask_farm.vips(config, links):
         yield farm.check_vip_place(facts, attached)
         yield farm.check_vip_conflict(facts)

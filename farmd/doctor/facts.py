@@ -74,8 +74,9 @@ class LinkFacts:
 
     @property
     def ours(self) -> XdpProgram | None:
-        """farmd's filter, if it is attached. farmd has then set this interface up, so a wrong
-        setting will stay wrong.
+        """farmd's filter on this interface, or None if it is not attached.
+
+        If it is, farmd has already set this interface up, so a wrong setting will stay wrong.
         """
         return next((program for program in self.programs if program.ours), None)
 

@@ -68,7 +68,10 @@ def check_vip_place(facts: VipFacts, attached: bool) -> Diagnosis:
 
 
 def check_nat(ipvs_untracked: bool) -> Diagnosis:
-    """Judge whether farmd can see the connections that NAT forwards. IPVS may run without connection tracking."""
+    """Judge whether farmd can see the connections that NAT forwards.
+
+    It cannot if `ipvs_untracked` says that IPVS runs without connection tracking.
+    """
     if ipvs_untracked:
         return of_finding("nat", IPVS_UNTRACKED())
     return ok("nat", "connections that NAT forwards are kept when clients move to other nodes")
@@ -147,6 +150,8 @@ def check_peer(facts: PeerFacts) -> Diagnosis:
 
 def silent_daemon(error: FarmError, *, has_run: bool) -> Diagnosis:
     """Return the diagnosis for a farmd that is needed, but whose call ended with `error`.
+
+    `has_run` says that farmd has ever run on this server.
 
     Before its first start that is not a failure.
     """

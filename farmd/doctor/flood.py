@@ -114,7 +114,7 @@ def _diagnose_peer(interface: str, name: str, number: int, tally: FloodTally, fi
     """
 
     def among(who: dict[FrameTarget, int], kind: FrameTarget) -> bool:
-        """Return whether the peer's bit is set in the mask for frames of `kind`."""
+        """Return whether the peer's bit is set in `who[kind]`, a mask of nodes for the test frames of `kind`."""
         return bool(who[kind] >> number & 1)
 
     if not among(tally.heard, FrameTarget.BROADCAST) and not among(tally.heard, FrameTarget.VIRTUAL):
