@@ -117,7 +117,9 @@ class MirrorPeer:
             self._post(on.PeerLost(self.session))
 
     def on_stream_end(self, code: int, why: str) -> None:
-        """Drop the peer because the replication stream has ended. If the peer closed it, wait for its last messages.
+        """Drop the peer for the reason `why`, because the replication stream has ended with the errno `code`.
+
+        If `code` is EPIPE, the peer has closed the stream, and the drop is delayed to let its last messages in.
 
         Without that delay: 1. the farm moves the VIP's clients to the peer, which sends `takes-over` and disconnects;
         2. this node sees the stream's end first, and misses the message; 3. this node claims the register to stay
@@ -146,7 +148,10 @@ class MirrorPeer:
             self.drop(why + refused if self.hello is None and self.config.node == 2 else why)
 
     def _dispatch_message(self, control: Control, message: Message) -> None:
-        """Pass a message from the peer to the state machine or to its handler. Ignore messages of old connections."""
+        """Pass `message` from the peer to the state machine, or to its handler in `handlers` if it has one.
+
+        The message is ignored if `control`, the connection that it came by, is no longer the current one.
+        """
         if control is not self.control:
             return  # a late message of an old connection
         if "core" in message:
@@ -184,7 +189,11 @@ class MirrorPeer:
                 await asyncio.sleep(0.3)
 
     async def call(self, kind: ConnectionKind, token: int) -> socket.socket:
-        """Connect to the peer and send the greeting. Raises PeerError."""
+        """Open a connection of `kind` to the peer, send the greeting, and return the non-blocking socket.
+
+        `token` is the number announced for it over the control connection, or 0 for that connection itself. Raises
+        PeerError, also while connections are `barred`.
+        """
         if self.barred:
             raise PEER_BARRED.error(address=self.config.peer, cause=self.barred)
         loop, (host, port) = asyncio.get_running_loop(), parse_host_port(self.config.peer)
@@ -242,7 +251,12 @@ class MirrorPeer:
             self._listener.close()
 
     async def _handle_incoming(self, sock: socket.socket) -> None:
-        """Check the greeting of an accepted connection. Serve a control connection; pass any other to `on_socket`."""
+        """Read and check the greeting on the accepted `sock`. Serve a control connection; pass any other to
+        `on_socket`.
+
+        A caller that is not this mirror's peer, or comes while connections are `barred`, is disconnected. While no peer
+        is connected, the reason may be stored in `failure`.
+        """
         caller, data = "", b""
         try:
             caller = sock.getpeername()[0]
@@ -281,8 +295,10 @@ class MirrorPeer:
             sock.close()
 
     async def _open_control(self, sock: socket.socket, *, server: bool) -> Control:
-        """Wrap `sock` as a control connection. If the nodes have keys, do the TLS handshake and
-        check the peer's name.
+        """Wrap `sock` as a control connection. If the nodes have keys, do the TLS handshake and check the peer's name.
+
+        `server` says that this node has accepted the connection, and not opened it. Raises OSError, or PeerError for a
+        wrong name.
         """
         loop = asyncio.get_running_loop()
         reader = asyncio.StreamReader(limit=2 * MAX_BYTES)
@@ -306,7 +322,7 @@ class MirrorPeer:
 
 
 def _keep_alive(sock: socket.socket, every_s: float) -> None:
-    """Let the kernel probe an idle connection, and end it when the probes get no answer.
+    """Let the kernel probe `sock` every `every_s` while it is idle, and end it when the probes get no answer.
 
     A resync waits for the peer's disk without a time limit. It would wait forever if a firewall forgot its connection.
     """

@@ -44,7 +44,7 @@ wanted (WANTED); a killed agent cannot. The next agent checks the guard mounts, 
 
 
 def lock(path: Path, wait_s: float = 10.0) -> int:
-    """Take the lock of the agent and its children, and return its descriptor.
+    """Take the exclusive lock on the mirror's lock file `path`, and return the descriptor that holds it.
 
     The children inherit the lock. So when this returns, no process of an earlier run can still change the replica.
     Raises Refused after `wait_s` seconds, and NotFound if the mirror was removed in that time.
@@ -107,7 +107,10 @@ def flag_unguarded_replicas(state: Path, *, at_boot: bool) -> None:
 
 
 def set_watched(folder: Path, *, is_watched: bool) -> None:
-    """Remove the file UNWATCHED if `is_watched`, else make it. Ignores errors: a bad disk must not stop the caller."""
+    """Record in the mirror's `folder` whether an agent watches its guard mounts, by removing or making UNWATCHED.
+
+    Errors are ignored: a bad disk must not stop the caller.
+    """
     with contextlib.suppress(OSError):
         if is_watched:
             (folder / UNWATCHED).unlink()
@@ -133,7 +136,11 @@ def guard_all(state: Path) -> Iterator[tuple[str, FarmError | OSError | None]]:
 
 
 def _guard_mirror(folder: Path) -> Iterator[tuple[str, FarmError | None]]:
-    """Guard one mirror's directories. If that fails, set BYPASSED: programs can write to the replica unseen."""
+    """Put guard mounts over the directories of the mirror in `folder`, and yield each path with its error or None.
+
+    A failure sets the flag BYPASSED, because programs can then write to the replica unseen. Raises FarmError if the
+    mirror's configuration cannot be read.
+    """
     try:
         config = reader.load_or_recall(folder)
     except FarmError:
@@ -159,9 +166,11 @@ def clear(config: MirrorConfig, folder: Path) -> None:
 
 
 def open_root(config: MirrorConfig, folder: Path) -> int:
-    """Guard the directories and open the backing directory, or one root over several of them (`cext/mirror/compose.c`).
+    """Guard the mirror's directories, mount the real ones for the agent, and return a descriptor of their root.
 
-    Raises FarmError if a directory is missing, in use, part of another mirror, or no longer the mount point it was.
+    That is the backing directory itself, or one root over several of them (`cext/mirror/compose.c`). `folder` is the
+    mirror's state folder. Raises FarmError if a directory is missing, in use, part of another mirror, or no longer the
+    mount point it was.
     """
     if (clash := reader.overlap_error(config, folder.parent)) is not None:
         raise clash

@@ -195,7 +195,9 @@ class MirrorFileSystem:
     def attach(self, fd: int, stream_id: int, epoch: int, tls: Tls | None = None) -> None:
         """Send changes to the peer over the connected socket `fd` from now on. Both trees must be equal now.
 
-        `stream_id` must be a number that no earlier stream had. The descriptor is duplicated.
+        `stream_id` must be a number that no earlier stream had. The peer's `receive` must be given the same `stream_id`
+        and `epoch`. `tls` is the established TLS on `fd`, or None for clear text. The descriptor is duplicated. Raises
+        KernelError if a peer is attached already, or this node has stepped down.
         """
         link = tls.handle if tls else self._ffi.NULL
         code = self._lib.mirror_attach(self._fs, fd, link, stream_id, epoch)
@@ -204,7 +206,9 @@ class MirrorFileSystem:
         self._tls = tls  # this frees the TLS of the previous stream, which has ended
 
     def go_alone(self) -> None:
-        """Let changes return without the peer, also those that wait for it now. Only after the arbiter agreed.
+        """Let changes return without the peer, also those that wait for it now.
+
+        Call this only after the tiebreaker has agreed. Raises KernelError if this node has stepped down.
 
         Does nothing while a peer is attached: a resync may attach one just before the arbiter's answer comes.
         """
@@ -212,7 +216,10 @@ class MirrorFileSystem:
             self._check(code, "go alone", "This node has stepped down.")
 
     def refuse_changes(self) -> None:
-        """Answer EIO to the changes that wait for the peer, and to every later change of a replicated file."""
+        """Answer EIO to the changes that wait for the peer, and to every later change of a replicated file.
+
+        Raises KernelError if the peer is still attached.
+        """
         self._check(self._lib.mirror_refuse(self._fs), "refuse changes", "The peer is still there: detach it first.")
 
     def detach(self) -> None:
@@ -331,7 +338,9 @@ class MirrorFileSystem:
 
 
 def compose(names: list[str], directories: list[int]) -> int:
-    """Join several open directories under one root, and open that root. The root lasts as long as this process.
+    """Join the open `directories` under one root, each under its name in `names`, and return that root's descriptor.
+
+    The root lasts as long as this process.
 
     The root is mounted nowhere: only descriptors lead to it. Raises KernelError.
     """
@@ -348,9 +357,10 @@ class Tls:
     """Mutual TLS 1.3 over a connected socket. It is freed when nobody refers to this object any more."""
 
     def __init__(self, fd: int, *, certificate: str, key: str, authority: str, peer_name: str, server: bool) -> None:
-        """Do the handshake, in 10 s at most. Raises KernelError if a certificate is missing, foreign or misnamed.
+        """Do the mutual TLS handshake on the socket `fd`, as the `server` or the client, in 10 s at most.
 
-        The descriptor is duplicated.
+        `certificate`, `key` and `authority` are paths of PEM files. Raises KernelError if the peer's certificate is
+        missing, from another authority, or not for `peer_name`. The descriptor is duplicated.
         """
         ffi, lib = library()
         texts = [ffi.new("char[]", os.fsencode(text)) for text in (certificate, key, authority, peer_name)]
@@ -382,14 +392,14 @@ def receive(
     tls: Tls | None = None,
     keeper: int = 0,
 ) -> tuple[int, str]:
-    """Apply the primary's changes from `fd` below `backing`, until the stream ends or `stop_fd` becomes readable.
+    """Apply the primary's changes from the socket `fd` below `backing`, until the stream ends or `stop_fd` is readable.
 
-    Returns an errno and a reason, or 0 and "" if nothing failed.
+    Returns an errno and a reason, or 0 and "" if nothing failed. `stream_id` and `epoch` must be those that the primary
+    gave to `attach`. `tls` is the established TLS on `fd`, if any. `keeper` is `Keeper.address` of the undo log, or 0.
 
     A change to a file that `excluded` names ends the stream. If this node's disk fails a write, the flag `untrusted` is
     set in `receiver_folder` before the primary is notified. The file `before` there holds this node's record from
     before the last resync. A change makes that record untrue, so the receiver empties the file before its first change.
-    `keeper` is `Keeper.address` of the undo log, or 0.
 
     The call changes umask and file-system user of its thread, so give it a thread of its own.
     """

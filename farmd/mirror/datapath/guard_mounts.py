@@ -97,7 +97,8 @@ def replica_path(folder: Path, directory: Directory) -> Path:
 def guard(config: MirrorConfig, folder: Path) -> None:
     """Put a guard mount over each mirrored directory that lacks one. The caller must hold the agent's lock.
 
-    Raises Refused if something uses a backing directory (see `in_use.users`): what it writes there would be lost.
+    `folder` is the mirror's state folder. If something uses a backing directory (see `in_use.users`), this sets the
+    flag BYPASSED and raises Refused: what it writes there would be lost.
     """
     text = _notice(config, folder)
     bare = []
@@ -127,7 +128,11 @@ def had_guard_mount(folder: Path) -> bool:
 
 
 def open_replicas(config: MirrorConfig, folder: Path) -> None:
-    """Mount the backing directories at `backing`, without exposing them. The caller must hold the agent's lock."""
+    """Mount the real directories from below their guard mounts: writable at `backing`, read-only at `replica_path`.
+
+    Mounts of an earlier run are removed first. `folder` is the mirror's state folder. The caller must hold the agent's
+    lock. Raises FarmError.
+    """
     close_replicas(folder)  # a killed run may have left mounts of a file system that was replaced since
     with _guard_errors(apart := new_mounts(folder) / APART):
         for made in (apart.parent.parent, apart.parent, apart):
@@ -144,7 +149,9 @@ def open_replicas(config: MirrorConfig, folder: Path) -> None:
 
 
 def refuse_if_inside(config: MirrorConfig, folder: Path) -> None:
-    """Raise Refused if something uses a backing directory in spite of its guard mount (see `in_use.users`).
+    """Set the flag BYPASSED and raise Refused if something uses a backing directory in spite of its guard mount.
+
+    `in_use.users` says what counts as use.
 
     Call it between `open_replicas` and `close_replicas`.
     """
@@ -154,9 +161,10 @@ def refuse_if_inside(config: MirrorConfig, folder: Path) -> None:
 
 
 def flag_bypass(folder: Path, path: Path | str = "") -> None:
-    """Set the flag BYPASSED for the directory `path` ("" if it is unknown).
+    """Set the flag BYPASSED in the mirror's `folder`, to say that programs may have written to the replica directly.
 
-    The flag notifies the next agent of the bypass, even if the programs that used the directory have ended by then.
+    `path` is the directory concerned, or "" if it is unknown. A flag that is set already keeps its path, and errors are
+    ignored. The flag notifies the next agent, even if the programs have ended by then.
     """
     with suppress(OSError):  # The disk of `folder` has failed. The caller's own error matters more.
         if not (flag := FlagFile(folder / BYPASSED)).is_set:
@@ -201,7 +209,10 @@ def close_replicas(folder: Path) -> None:
 
 @contextmanager
 def close_replicas_on_failure(folder: Path) -> Iterator[None]:
-    """Unmount the backing directories if the block raises, so that they keep no wrongly mounted disk in use."""
+    """Unmount the backing directories of the mirror in `folder` if the block raises FarmError or OSError.
+
+    Otherwise they could keep a wrongly mounted disk in use.
+    """
     try:
         yield
     except (FarmError, OSError):

@@ -71,7 +71,10 @@ class Image:
     """
 
     def __init__(self, directory: Path, folder: Path, name: str = "") -> None:
-        """Describe the image in `directory`. `name` is the directory's name in a mirror that has several."""
+        """Describe the image in `directory` of the mirror whose state is in `folder`. Nothing is mounted yet.
+
+        `name` is the directory's name in a mirror that has several.
+        """
         self._directory, self._file = directory, Path(name, IMAGE_FILE)
         self._folder = folder
         self._mounting = threading.Lock()
@@ -84,7 +87,9 @@ class Image:
         return fuse_point(self._folder)
 
     def mount(self) -> bool:
-        """Mount the ext4 at the directory; it replays its journal. False: it is mounted already. Raises KernelError.
+        """Mount the image's ext4 at the directory, and return True; return False if it is mounted already.
+
+        The ext4 replays its journal. Raises KernelError.
 
         Two threads may call this at once. The lock prevents two mounts through two loop devices, which would corrupt
         the image.

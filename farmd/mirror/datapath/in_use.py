@@ -48,7 +48,10 @@ def users(directory: Path, ignored: str, path_under_guard_mount: Path | None = N
     files_at_tails = cache(partial(_files_at_tails, real=str(real.resolve())))  # Most processes map the same libraries.
 
     def counts(link: str) -> bool:
-        """Return whether the /proc `link` leads to a file of the backing directory, outside the mirror's own mounts."""
+        """Return whether the /proc `link` leads to a file of the backing directory, outside the mirror's own mounts.
+
+        A file that is reached by another path counts only on a writable mount.
+        """
         target = os.readlink(link)
         if f"{target}/".startswith(prefix):
             # In another mount namespace this path may show other files, such as a clone on the same disk.
@@ -253,9 +256,10 @@ def _files_at_tails(target: str, real: str) -> set[tuple[int, int]]:
 
 
 def _held_by_kernel(tables: list[tuple[str, MountTable]]) -> Iterator[tuple[str, Path, Path | None]]:
-    """Yield each loop device, swap file and overlay, as its description and the path that the kernel writes to.
+    """Yield (description, path, root) for each loop device, swap file and overlay that makes the kernel hold a file.
 
-    The third value is a path to an overlay's root, if there is one.
+    `path` is what the kernel writes to, and `root` a path to an overlay's root, or None. Overlays are looked for in the
+    mount `tables`, each of which has a label that says whose it is.
     """
     for file in Path("/sys/block").glob("loop*/loop/backing_file"):
         with suppress(OSError):  # it was detached meanwhile
@@ -310,7 +314,8 @@ def _other_writable_mounts(
 ) -> Iterator[str]:
     """Yield descriptions of the writable mounts that show `directory`, or a part of it, at another place.
 
-    `tables`: the mount tables, beginning with that of this process. `home`: where the backing directory is.
+    `tables` are the labelled mount tables, beginning with that of this process. `home` is where the backing directory
+    is. Mount points whose path contains `ignored` are the mirror's own, and do not count.
 
     Mounts on the directory itself, or on a folder in it, are left out. This function recognises them by the directory
     that they are mounted on, because paths mislead: a container may see the directory below /host, and may have an
