@@ -102,7 +102,8 @@ def inverted(changes: Changes) -> Changes:
 def staying(local: Changes, published: Changes, site: str, *, keeps_additions: bool) -> Changes:
     """Return those of a node's `local` changes that stay when a version with the `published` changes is installed.
 
-    They are all outside of `site`, and with `keeps_additions` new names, such as programs make while they run.
+    Changes stay if they lie outside the folder `site`. With `keeps_additions` new names stay too, such as programs make
+    while they run. Nothing stays that `published` replaces, or needs as a directory.
     """
     replaced = whole(published)
     needed = set(directories_of(published))
@@ -115,11 +116,10 @@ def staying(local: Changes, published: Changes, site: str, *, keeps_additions: b
 
 
 def in_safe_order(todo: Changes, links: Mapping[str, str]) -> list[str]:
-    """Return the names of `todo` in an order of exchange in which nothing refers to what is not there yet.
+    """Return the names that `todo` replaces, in an order of exchange in which nothing refers to what is not there yet.
 
-    `links` has the targets of the new links.
-
-    New names come first, then changed ones from the deepest up, and removed ones last. A link waits for its target.
+    New names come first, then changed ones from the deepest up, and removed ones last. A link waits for its target;
+    `links` maps each new link's name to that. Changes of permissions are left out.
     """
     ranks = {ChangeKind.ADDED: 0, ChangeKind.REMOVED: 2}
     left = sorted(whole(todo), key=lambda name: (ranks.get(todo[name], 1), -name.count("/"), name), reverse=True)

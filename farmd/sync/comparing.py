@@ -20,9 +20,8 @@ def compare(
 ) -> Changes:
     """Return how the directory `root` differs from `version` at the names `suspects`, or anywhere if that is None.
 
-    Sockets do not count.
-
-    A file with equal size, time, owner and mode is not read if its inode has not changed since `since_ns`.
+    Sockets and names that match the exclude `patterns` do not count. A file with equal size, time, owner and mode is
+    not read if its inode has not changed since `since_ns`.
     """
     changes: Changes = {}
     owners = OwnerNames()
@@ -54,7 +53,10 @@ def compare(
 def _change_kind(
     version: Manifest, owners: OwnerNames, path: str, old: ManifestEntry, new: os.stat_result, since_ns: int
 ) -> ChangeKind | None:
-    """Return how the file at `path`, whose stat is `new`, differs from its manifest entry `old`; None if equal."""
+    """Return how the file at `path`, whose stat is `new`, differs from its entry `old` in `version`; None if equal.
+
+    A file with equal size, time, owner and mode is not read if its inode has not changed since `since_ns`.
+    """
     differs = ChangeKind.PERMISSIONS if old.is_directory and stat.S_ISDIR(new.st_mode) else ChangeKind.CHANGED
     if (old.mode, owners.uid(old.user), owners.gid(old.group)) != (new.st_mode, new.st_uid, new.st_gid):
         return differs

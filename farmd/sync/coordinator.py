@@ -60,6 +60,7 @@ class CommitCoordinator:
     """One commit of these paths. Its methods raise FarmError, and need the block of `locked`."""
 
     def __init__(self, node: SyncNode, trees: Sequence[SharedTree], request: SyncRequest, on_step: NodeStep) -> None:
+        """Prepare a commit of the shared `trees`, led by `node`. `on_step` gets each node's steps of progress."""
         self._node = node
         self._trees = trees
         self._request = request
@@ -80,7 +81,11 @@ class CommitCoordinator:
 
     @contextmanager
     def locked(self) -> Iterator[None]:
-        """Hold the sync locks of all nodes during the block. At its end, each node undoes what is not committed."""
+        """Hold the sync locks of all nodes during the block. At its end, each node undoes what is not committed.
+
+        Also chooses the number of the next version, as `node.pending`. Raises FarmError without a quorum, or if a
+        member cannot be locked.
+        """
         node = self._node
         with ExitStack() as locks:
             until_s = time.monotonic() + _RESTART_S * node.settings.slack
@@ -95,11 +100,15 @@ class CommitCoordinator:
                 yield
 
     def holders(self) -> list[str]:
-        """Return the nodes that take part in the commit, and have the files of an offered path."""
+        """Return the names of this node, and of the other nodes in the commit that keep a shared
+        path being published.
+        """
         return sorted([self._node.me, *filter(self.paths_of, self._answers)])
 
     def outdated(self) -> list[str]:
-        """Return the nodes with an offered path that run farmd's release f4aa1ade, which has no packs."""
+        """Return the nodes that keep a shared path being published, and run farmd's release f4aa1ade, which has no
+        packs.
+        """
         return [name for name in self.holders() if name in self._answers and not self._answers[name].has_packs]
 
     def without_turns(self) -> list[str]:
@@ -113,7 +122,7 @@ class CommitCoordinator:
             raise DEPLOY_IN_UPGRADE.error(nodes=older)
 
     def paths_of(self, name: str) -> set[str]:
-        """Return the offered paths that the node `name` has; none if it no longer takes part."""
+        """Return which of the shared paths being published the node `name` keeps; none if it has left the commit."""
         if name == self._node.me:
             return set(self.offers)
         return self._answers[name].versions.held.keys() & self.offers.keys() if name in self._answers else set()
@@ -207,7 +216,10 @@ class CommitCoordinator:
         return replace(self.next_version(tree, changes, deployed), has_migration=migrates)
 
     def offer(self, tree: SharedTree, version: Version, manifest: Manifest, site: str | None = None) -> None:
-        """Offer `version` of `tree` to the other nodes in this commit. `transaction` must have taken it already."""
+        """Add `version` of `tree`, with the files in `manifest`, to what `prepare` will send to the other nodes.
+
+        `transaction` must have taken the version already. `site` is the folder that a deployment fills, or None.
+        """
         self.offers[tree.path] = calls.NewVersion(version, None, {}, manifest.text(), site)
         if self.outdated():
             with self._node.failing(tree.path):
@@ -217,7 +229,10 @@ class CommitCoordinator:
             self.offers[tree.path] = replace(self.offers[tree.path], changes=changes, owners=owners)
 
     def prepare(self) -> bool:
-        """Have each node fetch, stage and validate the offered versions. Return False if nothing is offered."""
+        """Have each node fetch, stage and validate the versions given to `offer`. Return False if there are none.
+
+        A node that is behind or not ready is skipped, and takes no further part. Raises FarmError if a node refuses.
+        """
         node = self._node
         if not self.offers:
             self.report("unchanged", version=max(node.versions().held.values(), default=Version()).number)
@@ -239,9 +254,10 @@ class CommitCoordinator:
         return True
 
     def commit(self) -> FarmError | None:
-        """Have all prepared nodes switch to the offered versions, which publishes them.
+        """Have all prepared nodes switch to the new versions, which publishes them.
 
-        Return an error if a node does not serve them although they are published, else None.
+        Return None on success, or an error if a node does not serve them although they are published. Raises FarmError
+        if nothing was published: without a quorum, or if all nodes have failed.
         """
         node = self._node
         version = node.pending
@@ -292,7 +308,10 @@ class CommitCoordinator:
         return self._gather(work | {name: partial(self._ask, name, call) for name in names if name in self._answers})
 
     def run_checks(self, within_s: float = 0) -> ResultsByNode:
-        """Run the modules' checks on the holders, and repeat the failing ones for at most `within_s`."""
+        """Run the modules' checks on each node that keeps a path being published, and return the outcomes by node.
+
+        Failing checks are repeated for at most `within_s`. Nodes of release f4aa1ade are left out.
+        """
         names = [name for name in self.holders() if name not in self.outdated()]
         return self.ask(names, calls.RunChecks(within_s), partial(self._node.run_checks, within_s))
 
@@ -303,7 +322,11 @@ class CommitCoordinator:
         )
 
     def _gather(self, work: Mapping[str, Callable[[], _T]]) -> dict[str, _T]:
-        """Run each node's `work` in parallel, and return the results by node. Nodes that leave the view are dropped."""
+        """Run each node's `work` in parallel, and return the results by node.
+
+        A node that fails because it has left the view is dropped from the commit, and has no result. Any other
+        FarmError is raised.
+        """
         running = {name: in_thread(call) for name, call in work.items()}
         while wait(running.values(), _POLL_S).not_done:
             for name in (name for name in running if name in self._channels and self._is_gone(name)):

@@ -43,9 +43,11 @@ def engine(
     patterns: trees.Patterns,
     renumbering: Renumbering | None = None,
 ) -> ChecksumRun:
-    """Create one end of a checksum engine's pass over `root`, which errors call `path`.
+    """Create the sending or receiving end of a copy by the checksum engine, for the directory `root`.
 
-    The caller closes it, and flushes what it writes.
+    `path` is its name in errors. `only` limits the copy to those names (None: all), `patterns` are excluded, and
+    `renumbering` maps the source's user and group ids to the target's. The caller closes the result, and flushes what
+    it writes.
     """
     users, groups = (tuple((a, b) for a, b in (renumbering or {}).get(kind, ())) for kind in ("user", "group"))
     names = None if only is None else tuple(map(os.fsencode, only))
@@ -64,9 +66,10 @@ def engine(
 
 
 def copy(source: Path, target: Path, changes: Changes, path: str, patterns: trees.Patterns) -> None:
-    """Make the tree `target` equal to `source` at the names in `changes`.
+    """Make the tree `target` equal to `source` at the names in `changes`, except those that match `patterns`.
 
-    `target` has the directories above the changes. Nothing else can be written meanwhile. Raises FarmError, OSError.
+    `target` must have the directories above the changes, and the copy can write nowhere else. `path` is the shared path
+    that errors name. Raises FarmError, OSError.
     """
     only = selection(source, changes)
     reading, writing = engine(source, path, only, patterns), engine(target, path, only, patterns)

@@ -14,7 +14,10 @@ from farmd.sync.versions import Version
 
 
 def deployed_in(history: Sequence[Version]) -> tuple[str, ...]:
-    """Return the deployed folders after these versions of a path. A node of release 43bfc5d9 does not pass them on."""
+    """Return the folders of a shared path that `farmctl deploy` fills, according to its versions in `history`.
+
+    The newest version that lists them counts: a node of release 43bfc5d9 does not pass them on.
+    """
     return next((version.deployed for version in reversed(history) if version.deployed is not None), ())
 
 
@@ -25,7 +28,10 @@ def deployed_after(deployed: Collection[str], changes: Changes) -> tuple[str, ..
 
 
 def changed_folders(changes: Changes, deployed: Collection[str]) -> set[str]:
-    """Return the deployed folders that each change replaces, or else the innermost one that holds the change."""
+    """Return those of the `deployed` folders that `changes` affect.
+
+    A change affects each folder that it replaces, or else the innermost folder that holds it.
+    """
     folders: set[str] = set()
     for name, kind in changes.items() if deployed else ():
         replaced = [folder for folder in deployed if kind is not ChangeKind.PERMISSIONS and is_within(folder, {name})]
@@ -34,7 +40,12 @@ def changed_folders(changes: Changes, deployed: Collection[str]) -> set[str]:
 
 
 def spared_changes(changes: Changes, deployed: Collection[str], named: Collection[str]) -> Changes:
-    """Return the changes that a command leaves alone. `named` are the folders that it was given; none: all paths."""
+    """Return those of `changes` that a `farmctl sync` command leaves alone.
+
+    `named` are the folders on its command line, with "" for the shared path itself. A change in one of the `deployed`
+    folders is left alone unless that folder is named. Any other change is left alone only if just deployed folders are
+    named.
+    """
     spared = {}
     for name, kind in changes.items():
         folders = changed_folders({name: kind}, deployed)

@@ -41,7 +41,10 @@ class ReleaseJob:
             self._record_release()
 
     def deploy(self) -> None:
-        """Stage the release on all nodes, and then switch them as the rolling operation commands through `turns`."""
+        """Stage the release on all nodes, and then switch them as the rolling operation commands through `turns`.
+
+        Blocks until that operation commits or aborts. Nothing is staged if the release equals the current version.
+        """
         nodes = self._all
         with nodes.locked():
             nodes.is_stale(self._tree)
@@ -94,7 +97,10 @@ class ReleaseJob:
 
 
 def _owner(given: str, me: str) -> tuple[str, str] | None:
-    """Parse `USER` or `USER:GROUP` into the names of a local user and group; None for "". Raises FarmError."""
+    """Parse `USER` or `USER:GROUP` in `given` into the names of a local user and group; None for "".
+
+    The group defaults to the user's own. Raises FarmError, which names this node as `me`, if one does not exist.
+    """
     if not given:
         return None
     user, _, group = given.partition(":")

@@ -33,6 +33,10 @@ class TreeExtractor:
         patterns: trees.Patterns,
         count: Callable[[int], None] = lambda _: None,
     ) -> None:
+        """Prepare to write the files of `version`, except those that match the exclude `patterns`.
+
+        Errors name the shared path `path` and the node `me`. `count` gets the bytes of each piece that is written.
+        """
         self.version = version
         self._subject = {"path": path, "me": me}
         self._patterns = patterns
@@ -90,7 +94,11 @@ class TreeExtractor:
         return last, entry.mode, uid, gid, entry.mtime_ns, self.version.packs.get(entry.data)
 
     def _link(self, root: Path, parent: int, name: str, entry: ManifestEntry) -> bool:
-        """Create `name` as a hard link to an equal file that was extracted before. Return whether that was done."""
+        """Create `name` as a hard link if a file with the same `entry` was extracted into `root` before.
+
+        `parent` is the open directory that gets the link. Return False if the caller must write the file; later equal
+        entries then link to the first one.
+        """
         if (first := self._linked.setdefault(repr(entry), name)) != name:
             with suppress(OSError):
                 os.link(root / first, os.path.basename(name), dst_dir_fd=parent, follow_symlinks=False)

@@ -18,9 +18,10 @@ _BLOBS_PER_CALL = 8192
 
 
 def fetch(channel: SyncChannel, path: str, new: Manifest, old: Manifest | None, count: Callable[[int], None]) -> None:
-    """Fetch the blobs of the manifest `new` that this node lacks over `channel`, one directory level at a time.
+    """Fetch the blobs of the manifest `new` that this node lacks over `channel`, and store them in its packs.
 
-    `old` is complete, so entries that it shares with `new` are skipped. `count` gets the bytes received.
+    `path` is the shared path. `old` is a version that this node has completely, or None; entries that it shares with
+    `new` are skipped. `count` gets the bytes received.
     """
     level = [(new.root, old.root if old else None)]
     while level:
@@ -37,9 +38,11 @@ def _blocks_in(
     before: ManifestEntry | None,
     deeper: list[tuple[ManifestEntry, ManifestEntry | None]],
 ) -> Iterator[Digest]:
-    """Yield the digests of a large file's blocks, or of the small files in a directory that differ from `before`.
+    """Yield the digests of the blocks of the large file `entry`, or of the changed small files in the directory
+    `entry`.
 
-    The directory's other changed entries are appended to `deeper`.
+    `before` is the same name's entry in the old version, if any. The directory's changed subdirectories and large files
+    are appended to `deeper`, each with its old entry.
     """
     if not entry.is_directory:
         yield from version.blocks(entry)
@@ -56,7 +59,10 @@ def _blocks_in(
 def _fetch_lacking(
     channel: SyncChannel, path: str, packs: Packs, digests: Iterable[Digest], count: Callable[[int], None]
 ) -> None:
-    """Fetch those of `digests` that `packs` lacks from the peer, and store them. Raises OSError for a bad checksum."""
+    """Fetch those of `digests` that `packs` lacks from the peer, and store them. Raises OSError for a bad checksum.
+
+    `path` is the shared path to which they belong. `count` gets the bytes received.
+    """
     lacking = (digest for digest in digests if digest not in packs)
     while wanted := set(islice(lacking, _BLOBS_PER_CALL)):
         lengths = channel.ask(FetchBlobs(path, list(wanted)))
@@ -66,7 +72,10 @@ def _fetch_lacking(
 
 
 def _receive(channel: SyncChannel, lengths: list[int], count: Callable[[int], None]) -> Iterator[bytes]:
-    """Read blobs of the given `lengths` from `channel`, and yield each. Small ones are read together."""
+    """Read blobs of the given `lengths` from `channel`, and yield each. `count` gets the bytes of each read.
+
+    Small blobs are read together.
+    """
     ends = list(accumulate(lengths, initial=0))
     first = 0
     while first < len(lengths):

@@ -80,7 +80,8 @@ class LiveDirectory:
     def refresh(self, version: Manifest, since_ns: int, *, scan: bool = False, after_switch: bool = False) -> None:
         """Update `local`, the directory's differences from `version`, to which it was equal at `since_ns`.
 
-        With `scan`, the whole tree is compared instead of relying on inotify.
+        With `scan`, the whole tree is compared instead of relying on inotify. `after_switch` says that farmd has just
+        exchanged the names given to `expect_switch`, so that those need not be read.
         """
         if not os.path.exists(self.place):
             self.close()
@@ -112,7 +113,10 @@ class LiveDirectory:
         return self._watch is not None and self._watch.is_blind
 
     def _scan(self, version: Manifest, since_ns: int) -> None:
-        """Restart the inotify watch, and compare the whole directory with `version` to set `local`."""
+        """Restart the inotify watch, and compare the whole directory with `version` to set `local`.
+
+        Files that look equal are not read if their inodes have not changed since `since_ns`.
+        """
         self.close()
         self.real = real_path(self.place)
         status = os.stat(self.real)
@@ -123,7 +127,11 @@ class LiveDirectory:
         self._watched = self.real, status.st_dev, status.st_ino
 
     def _inspect(self, version: Manifest, watch: TreeWatch, seen: Changes, since_ns: int) -> None:
-        """Compare the names that inotify has `seen` change with `version`, and update `local` accordingly."""
+        """Compare the names that inotify has `seen` change with `version`, and update `local` accordingly.
+
+        New directories are added to `watch`. Files that look equal are not read if their inodes have not changed since
+        `since_ns`.
+        """
         watched, self._watched = self._watched, None  # After an error, the next call scans.
         for name in whole(seen):
             watch.add(name)
@@ -135,7 +143,9 @@ class LiveDirectory:
         self._watched = watched
 
     def has_changes_after(self, at_ns: int) -> bool:
-        """Return whether any of the changes in `local` was made after the time `at_ns`."""
+        """Return whether any unpublished change in `local` was made after the Unix time `at_ns`, by
+        the files' ctimes.
+        """
 
         def names() -> Iterator[str]:
             """Yield the names whose change time shows when a local change was made; for a removal,
@@ -165,7 +175,10 @@ class LiveDirectory:
         self._watch = None
 
     def lost_exclusions(self, version: Manifest, changes: Changes) -> Iterator[tuple[str, str]]:
-        """Yield the old and new name of each entry that a renamed directory has taken out of an excluded path."""
+        """Yield the old and new name of each entry that a renamed directory has taken out of an excluded path.
+
+        `changes` are the live directory's changes from `version`; a rename is a removal and an addition there.
+        """
         if not (paths := tuple(pattern for pattern in self.config.exclude if "/" in pattern)):
             return
         removed = [name for name, kind in changes.items() if kind is ChangeKind.REMOVED]

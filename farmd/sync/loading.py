@@ -26,9 +26,11 @@ class PendingLoad:
     """The paths of `[[release]]` tables."""
 
     def __bool__(self) -> bool:
+        """Return whether any service or `[[release]]` command is pending."""
         return bool(self.services or self.releases)
 
     def __or__(self, other: PendingLoad) -> PendingLoad:
+        """Return the services and releases of both, each once."""
         by_unit = {service.unit: service for service in (*other.services, *self.services)}
         return PendingLoad(tuple(by_unit.values()), tuple(dict.fromkeys(self.releases + other.releases)))
 
@@ -65,9 +67,11 @@ def changed_releases(shared: SharedPath, changed: Collection[str]) -> list[Relea
 def load(
     shared: SharedPath, place: Path, pending: PendingLoad, me: str, report: Callable[..., None], *, migrates: bool
 ) -> None:
-    """Run the `pending` prepare and migrate commands, the path's reload command, and the restarts of services.
+    """Make programs use the new files of the path `shared`, whose directory is `place`. Raises FarmError at a failure.
 
-    Raises FarmError at the first failure.
+    Runs the prepare commands of the `pending` releases, and with `migrates` their migrations; then the path's reload
+    command; then restarts the `pending` services. `report` gets the steps and output, and `me` is this node's name for
+    errors.
     """
 
     def run(key: str, command: str, release: ReleaseCommands) -> None:

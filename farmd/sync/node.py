@@ -97,9 +97,10 @@ class SyncNode:
         emit: Callable[[str, str, Mapping[str, Any]], None],
         run_checks: Callable[[float], Sequence[CheckOutcome]],
     ) -> None:
-        """Open this node's shared paths and their ledger.
+        """Open this node's shared paths and their ledger, creating the agent's folder if it is missing.
 
-        `run_checks` runs the modules' checks, and repeats the failing ones for at most so many seconds.
+        `emit` sends farmd an event's type, text and data. `run_checks` runs the modules' checks, and repeats the
+        failing ones for at most so many seconds.
         """
         self.settings = settings
         self.me = settings.me
@@ -162,7 +163,11 @@ class SyncNode:
         return [tree for tree in self.trees.values() if not paths or tree.path in wanted]
 
     def named_folders(self, paths: Sequence[str]) -> dict[str, set[str]]:
-        """Return the folders that `paths` name, by shared path: deployed ones, or "" for itself. Raises NotFound."""
+        """Return the folders that a command's `paths` name, by shared path.
+
+        Each is a deployed folder's name below its shared path, or "" for the shared path itself. Raises NotFound for
+        any other path.
+        """
         places = {}
         for tree in self.trees.values():
             for folder in ("", *deployed_in(self.ledger[tree.path].history)):
@@ -210,13 +215,16 @@ class SyncNode:
     def extractor(
         self, tree: SharedTree, version: Manifest, count: Callable[[int], None] = lambda _: None
     ) -> TreeExtractor:
-        """Return the extractor that writes the files of `version` into this node's copy of `tree`."""
+        """Return the extractor that writes the files of `version` into this node's copy of `tree`.
+
+        `count` gets the bytes of each piece that it writes.
+        """
         return TreeExtractor(version, tree.path, self.me, tree.live.patterns, count)
 
     def tidy(self, tree: SharedTree) -> list[wire.PeerStep]:
         """Finish or undo what the last transaction on `tree` has begun, also after a power cut.
 
-        Returns the steps of `set_aside`. Raises FarmError.
+        Return the steps of progress that say which displaced files were set aside. Raises FarmError.
         """
         if not tree.is_untidy and os.path.isdir(tree.store.folder):
             return []
@@ -257,7 +265,11 @@ class SyncNode:
         return steps
 
     def refresh(self, tree: SharedTree, *, scan: bool = False) -> None:
-        """Update `tree.live.local`, the unpublished changes, and repair the files after a crash. Raises FarmError."""
+        """Update `tree.live.local`, the unpublished changes, and repair the files after a crash. Raises FarmError.
+
+        With `scan`, the whole tree is compared instead of relying on inotify. The repair restores the current version
+        and sets local changes aside, if some may not have reached the disk.
+        """
         self.tidy(tree)
         record = self.ledger[tree.path]
         if current := self.current(tree):
@@ -303,8 +315,10 @@ class SyncNode:
     def reload(
         self, tree: SharedTree, report: Callable[..., None] = lambda *_, **__: None, *, migrates: bool = False
     ) -> FarmError | None:
-        """Run the reload commands and restarts that make programs use the files of `tree`. Return
-        the error, or None.
+        """Run the reload commands and restarts that make programs use the files of `tree`. Return the error, or None.
+
+        `report` gets the steps and output. With `migrates`, the releases' migrations run too. The ledger records
+        whether the reload is still owed, unless a deployment of `tree` is under way.
         """
         pending = self.ledger[tree.path].pending
         failure = None
@@ -319,7 +333,8 @@ class SyncNode:
         return failure
 
     def copy_to_kept(self, tree: SharedTree, root: Path, lost: Changes) -> Path | None:
-        """Copy the names `lost` from `root` durably into a new folder in `kept`, and return that folder.
+        """Copy the names `lost` from `root` durably into a new folder of set-aside files for `tree`, and return that
+        folder.
 
         Return None if none of the names exists.
         """
@@ -331,7 +346,7 @@ class SyncNode:
 
     @contextmanager
     def _kept_folder(self, tree: SharedTree, root: Path, names: Changes) -> Iterator[Path]:
-        """Yield a new folder in `kept` with the directories above `names`.
+        """Yield a new folder for set-aside files of `tree`, with copies of the directories above `names` in `root`.
 
         After the block the folder is durable; after an error it is removed.
         """
@@ -352,7 +367,11 @@ class SyncNode:
             raise
 
     def clear_stage(self, tree: SharedTree, release: Manifest | None = None) -> list[wire.PeerStep]:
-        """Set aside what only the stage of `tree` has, remove the stage, and return the steps of `set_aside`."""
+        """Remove the staging folder of `tree`, after setting aside the displaced files that exist nowhere else.
+
+        Return the steps of progress that say where they are. `release` has the files of a deployment that is being
+        undone, which need no saving.
+        """
         steps = self.set_aside(tree, release)
         tree.stage.clear()
         return steps
@@ -381,7 +400,11 @@ class SyncNode:
         return steps
 
     def _unsaved(self, tree: SharedTree, displaced: Path, release: Manifest | None) -> list[str]:
-        """Return the names of the `displaced` files that programs have changed, and of which no other copy exists."""
+        """Return the names of the `displaced` files that programs have changed, and of which no other copy exists.
+
+        A copy may be in the last two versions of `tree`, in the manifest `release`, or among files that were set aside
+        recently.
+        """
         record = self.ledger[tree.path]
         if not record.version or (record.since_ns and not record.unswitched):
             return []  # No switch has begun, so the stage holds only copies from the store.
@@ -393,7 +416,7 @@ class SyncNode:
 
     @contextmanager
     def _moving_to_kept(self, tree: SharedTree, root: Path, names: Sequence[str]) -> Iterator[Path]:
-        """Yield a new folder in `kept`, and move `names` from `root` into it after the block.
+        """Yield a new folder for set-aside files of `tree`, and move `names` from `root` into it after the block.
 
         The block announces the move, so a crash cannot move the files unannounced.
         """
@@ -410,7 +433,10 @@ class SyncNode:
         trees.flush(folder, directories_of(entries))
 
     def emit_kept(self, tree: SharedTree, lost: Iterable[str], folder: Path | None, *, why: str = "") -> None:
-        """Emit the event that a version has overwritten the local changes `lost`, which are kept in `folder`."""
+        """Emit the event that a version has overwritten the local changes `lost`, which are kept in `folder`.
+
+        `folder` is None if nothing was kept. `why` is a clause to follow "because".
+        """
         where = f"; they are kept in {folder}" if folder else ""
         because = f", because {why}" if why else ""
         text = f"unpublished changes in {tree.path} were overwritten{because}: {some_names(lost)}{where}"

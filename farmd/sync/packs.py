@@ -37,6 +37,7 @@ class Packs:
     """The blob store of one shared path. One thread may write; after `drain`, any number may read."""
 
     def __init__(self, folder: Path, seed: str) -> None:
+        """Prepare a blob store in `folder`; `load` reads it. `seed` is the seed of the blobs' checksums."""
         self._folder = folder
         self.digest_of = hasher(seed.encode())
         self._places: dict[Digest, bytes] = {}
@@ -75,6 +76,7 @@ class Packs:
     # -- reading ----------------------------------------------------------------------------------------------------
 
     def __contains__(self, digest: Digest) -> bool:
+        """Return whether the blob `digest` is stored, committed or not."""
         return digest in self._places
 
     def get(self, digest: Digest) -> bytes:
@@ -89,7 +91,11 @@ class Packs:
         raise self._damage_error()
 
     def read_many(self, digests: Iterable[Digest]) -> tuple[list[int], Iterator[bytes]]:
-        """Return the lengths of the blobs `digests` in disk order, and their bytes in large pieces, unverified."""
+        """Return the lengths of the blobs `digests`, and an iterator over their bytes in large pieces.
+
+        Both are in the order of the disk, not of `digests`, and checksums are not verified. Raises OSError if a blob is
+        missing.
+        """
         try:
             places = [_PLACE.unpack(place) for place in sorted(self._places[digest] for digest in digests)]
         except KeyError:

@@ -58,7 +58,12 @@ class Publication:
                 self._report_deployed(tree)
 
     def publish(self) -> None:
-        """Make this node's directories the next version, and roll that back if it breaks a check."""
+        """Publish this node's changes in the requested paths as the next version on all nodes.
+
+        If that breaks a module's check, it is rolled back and FarmError is raised. With a `roll` in the request, the
+        nodes switch one by one as that operation commands. With `prefers_turns`, it only reports `needs-turns` if that
+        would serve clients better.
+        """
         me = self._node.me
         with self._all.locked():
             changed = self._changed_paths()
@@ -87,7 +92,8 @@ class Publication:
     def roll_back(self, rejected: Version | None = None) -> None:
         """Publish an earlier version of the requested paths as their next version.
 
-        `rejected` is a version that has broken a check; it must still be the current one.
+        `rejected` is a version that has broken a check; it must still be the current one. With `prefers_turns` in the
+        request, it only reports `needs-turns` if all nodes can switch one by one.
         """
         self._node.chosen(self._request.paths)  # It refuses a deployed folder: only a whole path has versions.
         with self._all.locked():
@@ -256,7 +262,8 @@ class Publication:
     # -- whether it stands ------------------------------------------------------------------------------------------
 
     def _revertible_trees(self) -> list[SharedTree]:
-        """Return the offered trees that are rolled back if a check breaks.
+        """Return the trees being published that are rolled back if a check breaks; none if the request accepts
+        `unhealthy`.
 
         Those are the trees with an earlier version, except certbot's: a new certificate is never the worse one.
         """
@@ -266,8 +273,10 @@ class Publication:
         return [tree for tree in offered if self._node.ledger[tree.path].version and not tree.config.certbot]
 
     def _find_broken_check(self, guarded: list[SharedTree], before: ResultsByNode) -> tuple[str, CheckOutcome] | None:
-        """Return a node and a check that passed there `before` the commit and keeps failing now;
-        None if there is none.
+        """Rerun the checks, and return a node and a check that passed there `before` the commit and keeps failing now.
+
+        Return None if there is none, or a node cannot be asked. A check gets `_RECOVERS_S` to recover. If one of the
+        `guarded` trees has a reload command, the first run waits a moment.
         """
         if not any(before.values()):
             return None
@@ -297,7 +306,10 @@ class Publication:
 
 
 def report_changes(report: ReportStep, tree: SharedTree, changes: Changes, *, is_first: bool) -> None:
-    """Report the `changes` of `tree` as a step by calling `report`, unless there are none."""
+    """Report the `changes` of `tree` as a step by calling `report`, unless there are none.
+
+    `is_first` says that the tree has no version yet.
+    """
     if changes:
         report("changes", path=tree.path, count=len(changes), changes=first_of(changes, _SHOWN), is_first=is_first)
 
