@@ -59,9 +59,7 @@ def windows_script(folder: Path) -> str:
 
 
 def called_scripts(module: ModuleConfig) -> list[Path]:
-    """Return the existing scripts of `module` that farmd itself runs: by their names, for a check,
-    or as an OCF agent.
-    """
+    """Return the existing scripts of `module` that farmd itself runs: by name, for a check, or as an OCF agent."""
     names = [*(CALLED[module.mode] if module.runs_scripts else ())]
     names += [check.target for check in module.checks if check.kind is CheckKind.SCRIPT]
     names += [agent.agent.removeprefix("bin/") for agent in module.agents if agent.agent.startswith("bin/")]
@@ -103,7 +101,8 @@ def _script_faults(path: Path, module: ModuleConfig) -> Iterator[Finding]:
 def _shell_faults(path: Path, file: str, interpreter: str, argument: str) -> Iterator[Finding]:
     """Yield a finding if the shell script `path` has a bad argument in its `#!` line, or a syntax error.
 
-    Scripts for other interpreters yield nothing. `file` is the name to show.
+    `interpreter` and `argument` are those of that line, and `file` is the name to show. Scripts for other interpreters
+    than sh, dash and bash yield nothing.
     """
     shell, argument = (argument, "") if Path(interpreter).name == "env" else (Path(interpreter).name, argument)
     if shell not in _SHELLS:
@@ -125,8 +124,9 @@ def _parse_shebang(head: bytes) -> tuple[str, str]:
 
 
 def _syntax_error(shell: str, script: Path) -> str:
-    """Check `script` with `shell -n`, and return the first line of the error; "" if there is none or the shell fails to
-    run.
+    """Check `script` with `shell -n`, and return the first line of its syntax error.
+
+    Returns "" if there is no error, or the shell cannot be run.
     """
     command = [shell, *_SHELLS[shell], "-n"]
     with suppress(OSError):

@@ -44,10 +44,10 @@ def proposed_shared_paths(
 
 
 def certbot_module(timer: str, others: Sequence[SharedPath]) -> str:
-    """Return the module.toml that runs certbot's `timer` on one node, and shares /etc/letsencrypt.
+    """Return the text of a module.toml that runs certbot's systemd `timer` on one node, and shares /etc/letsencrypt.
 
-    It takes over the validate and reload commands of the shared paths `others`, whose programs may use the
-    certificates.
+    That path gets the validate and reload commands of the shared paths `others`, whose programs may use the
+    certificates. /var/www and paths that only some nodes have are left out.
     """
     others = [shared_path for shared_path in others if not shared_path.nodes and shared_path.path != WEB_ROOT]
     validate = " && ".join(dict.fromkeys(shared_path.validate for shared_path in others if shared_path.validate))
@@ -58,7 +58,7 @@ def certbot_module(timer: str, others: Sequence[SharedPath]) -> str:
 
 
 def with_shared(text: str, shared: Iterable[SharedPath]) -> str:
-    """Return the module.toml `text` with a table for each path, without what is the default."""
+    """Return the module.toml `text` with a `[[shared]]` table appended for each of `shared`, omitting defaults."""
     from farmd.config.farm.schema import SharedTable  # Needs pydantic, which farmctl loads only if it must.
     from farmd.config.keys import written_keys
 

@@ -54,9 +54,11 @@ def original_path(source: Path, inside: str) -> Path:
 
 
 def stage(source: Path, target: Path, macros: Mapping[str, str], warn: Warn = lambda _: None) -> None:
-    """Copy or unpack a module's files into the new folder `target`, in the form that Linux and every release read.
+    """Copy or unpack the module in `source` into the new folder `target`, in the form that Linux and every release
+    read.
 
-    Raises ConfigError, BadRequest, and OSError if `target` cannot be written.
+    `macros` are stored as the settings of a SafeKit package; any other module refuses them. `warn` gets a finding for
+    each file that is converted or left out. Raises ConfigError, BadRequest, and OSError if `target` cannot be written.
     """
     if source.is_dir():
         copy_folder(source, target)
@@ -132,7 +134,10 @@ def _copy_file(source: Path, target: Path, warn: Warn) -> None:
 
 
 def _normalize_config_file(target: Path, warn: Warn) -> None:
-    """Rewrite the module.toml or userconfig.xml in `target` in the encoding and spellings that every release reads."""
+    """Rewrite the module.toml or userconfig.xml in `target` in the encoding and spellings that every release reads.
+
+    `warn` gets a finding if the encoding had to be guessed.
+    """
     name = USERCONFIG if is_package(target) else MODULE_FILE
     if not (path := target / name).is_file():
         return  # The reader reports the missing file.

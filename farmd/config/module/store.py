@@ -45,11 +45,11 @@ _REFUSALS = ("refused", "config", "kernel", "bad-request", "not-permitted")
 def add(
     farm_toml: Path, source: Path, macros: Mapping[str, str] | None = None, name: str = "", warn: Warn = lambda _: None
 ) -> str:
-    """Copy the module in `source` into the modules folder beside `farm_toml`, if the cluster is valid with it.
+    """Validate the module in `source`, copy it into the modules folder beside `farm_toml`, and return its name.
 
-    Returns its name, which is that of the source unless given. `macros` are for packages.
-
-    Raises ConfigError, and changes nothing then; FarmError if the folder cannot be written.
+    The name is that of the source, unless `name` is given. An existing module of that name is replaced, and kept as an
+    earlier version. `macros` are the settings of a SafeKit package, and `warn` gets the warnings. Raises ConfigError,
+    and changes nothing, if the cluster is not valid with the module; FarmError if the folder cannot be written.
     """
     name = name or name_of(source)
     folder = farm_toml.absolute().parent / MODULES
@@ -72,9 +72,11 @@ def add(
 def prepared(
     farm_toml: Path, source: Path, macros: Mapping[str, str], name: str, warn: Warn = lambda _: None
 ) -> Iterator[Path]:
-    """Copy the module in `source` into a temporary folder beside `farm_toml`, validate it, and yield that folder.
+    """Copy the module in `source` into a temporary folder `name` beside `farm_toml`, validate it, and yield that
+    folder.
 
-    Raises ConfigError if the module is invalid or does not fit the cluster, and FarmError if it cannot be written.
+    `macros` are the settings of a SafeKit package, and `warn` gets the warnings. A mirror gets a free port. Raises
+    ConfigError if the module is invalid or does not fit the cluster, and FarmError if it cannot be written.
     """
     check_name(name)
     folder = farm_toml.absolute().parent / MODULES
@@ -91,8 +93,10 @@ def prepared(
 
 @contextmanager
 def copied(source: Path, macros: Mapping[str, str], warn: Warn, name: str = "") -> Iterator[Path]:
-    """Copy the module in `source` into a temporary folder, converted but not validated, and yield
-    it. Raises FarmError.
+    """Copy the module in `source` into a temporary folder, converted but not validated, and yield that folder.
+
+    The folder is called `name`, by default like the source. `macros` are the settings of a SafeKit package, and `warn`
+    gets the warnings. Raises FarmError.
     """
     with writing(tempfile.gettempdir(), "See `df`"), tempfile.TemporaryDirectory(prefix="farmctl-") as folder:
         staged = Path(folder) / (name or name_of(source).strip(".") or "module")
@@ -102,9 +106,10 @@ def copied(source: Path, macros: Mapping[str, str], warn: Warn, name: str = "") 
 
 
 def fit_into_cluster(farm_toml: Path, staged: Path, macros: Mapping[str, str]) -> None:
-    """Give the module in `staged` a free mirror port, and check that it fits the cluster of `farm_toml`.
+    """Give a mirror module in `staged` a free port, and check that the module fits the cluster of `farm_toml`.
 
-    Raises ConfigError, BadRequest or Refused if it does not.
+    The port stays if the module's file or the package's `macros` name one. Raises ConfigError, BadRequest or Refused if
+    the module does not fit.
     """
     _assign_mirror_port(staged, farm_toml, is_given=PORT_MACRO in macros)
     config = reader.load_with(farm_toml, staged)
@@ -177,7 +182,10 @@ def dropping_replaced_rules(farm_toml: Path, name: str) -> Iterator[bool]:
 
 
 def _assign_mirror_port(staged: Path, farm_toml: Path, *, is_given: bool) -> None:
-    """Give a mirror a port that no other module has, unless its module.toml or a person (`is_given`) names one."""
+    """Write a port that no other module of `farm_toml` has into the files of the mirror module in `staged`.
+
+    Does nothing if it is no mirror, or if its module.toml or a person (`is_given`) names a port.
+    """
     pair, is_safekit = load_any(staged).pair, is_package(staged)
     if pair is None or is_given or (not is_safekit and "mirror_port" in tables(read_text(staged / MODULE_FILE))):
         return
@@ -216,8 +224,7 @@ def _check_units(config: FarmConfig, name: str) -> None:
 
 
 def _check_data(config: FarmConfig, name: str, current: Path) -> None:
-    """Raise FarmError if the mirror module `name` changes a fixed setting, or a directory of it is missing on this
-    node.
+    """Raise FarmError if the mirror module `name` changes a fixed setting, or this node lacks one of its directories.
 
     `current` is the folder of the module's present version. A mistyped directory would be created and replicated, and
     the real data would not.
@@ -280,18 +287,18 @@ def was_mirrored(farm_toml: Path, directories: Sequence[str]) -> bool:
 
 
 def archive_module(folder: Path, name: str) -> Path | None:
-    """Move the module `name` in `folder` among its earlier versions, and return its new path; None if it does not
-    exist.
+    """Move the module `name` from the modules `folder` to its earlier versions, and return its new path.
+
+    Returns None if there is no such module. Only the newest `KEPT` versions stay.
     """
     current = folder / name
     return _put_aside(folder, name, current) if current.is_dir() else None
 
 
 def _put_aside(folder: Path, name: str, version: Path) -> Path:
-    """Move the folder `version` to the next number among the earlier versions of the module `name`, and return that
-    path.
+    """Move the folder `version` to the earlier versions of the module `name` in `folder`, and return its new path.
 
-    Only the newest `KEPT` versions stay.
+    Deletes all but the newest `KEPT` versions.
     """
     old = folder / _OLD / name
     old.mkdir(parents=True, exist_ok=True)

@@ -156,8 +156,9 @@ def _validate_secret_file(value: object) -> str:
 
 
 def _parse_access_logs(value: object) -> tuple[Path, ...]:
-    """Parse one absolute path, or a list of them, into distinct paths. Raise a validation error for patterns or too
-    many.
+    """Parse one absolute path of a log file, or a list of them, into distinct paths.
+
+    Raises a validation error for anything else, for a pattern, or for more than `MAX_ACCESS_LOGS`.
     """
     paths = value if isinstance(value, list) else [value]
     verb = "has" if isinstance(value, list) else "is"
@@ -173,9 +174,7 @@ def _parse_access_logs(value: object) -> tuple[Path, ...]:
 
 
 def _parse_ip_arguments(value: object) -> str:
-    """Return the arguments for `ip route add` or `ip rule add` in `value`, single-spaced, or raise
-    a validation error.
-    """
+    """Return `value`, the arguments of `ip route add` or `ip rule add`, single-spaced; or raise a validation error."""
     words = value.split() if isinstance(value, str) else []
     is_printable = all(word.isprintable() for word in words)
     if not (is_printable and set(words) - {"-6"}) or words[0] in ("ip", "route", "rule", "add"):
@@ -222,9 +221,7 @@ def _validate_certificate_path(value: object) -> str:
 
 
 def _parse_certificate_source(value: object) -> CertificateSource:
-    """Parse an entry of `certificates`: a path, or a table with `certificate` and `key`. Else raise
-    a validation error.
-    """
+    """Parse an entry of `certificates`, a path or a table with `certificate` and `key`, or raise a validation error."""
     if not isinstance(value, dict):
         return CertificateSource(_validate_certificate_path(value))
     if value.keys() != {"certificate", "key"}:
