@@ -90,6 +90,9 @@ def text_of(sentences: Sequence[str]) -> str:
 
 
 def with_sentences(story: StoryData, lasting: Sequence[str], present: Sequence[str] = ()) -> StoryData:
-    """Return a copy of `story` whose text is the `lasting` sentences, followed by those true only at `present`."""
+    """Return a copy of `story` whose text is the sentences `lasting`, followed by the sentences `present`.
+
+    The first stay true; the others are true only when the story is written. Give them without their full stops.
+    """
     sentences, end = [*lasting, *present], f" {text_of(present)}" if present else ""
     return {**story, "text": text_of(sentences), "sentences": sentences, "lasting": len(lasting), "present": end}

@@ -49,6 +49,11 @@ class ApplicationRunner:
         agents: ApplicationAgents,
         before_start: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
+        """Prepare to run the application of the module `config`.
+
+        `emit` reports an event, given its type, its text and its cause. `before_start` is awaited before each start of
+        the whole application.
+        """
         self._agents = agents
         self._config = config
         self._scripts = scripts
@@ -61,7 +66,10 @@ class ApplicationRunner:
 
     @property
     def slow_stop(self) -> WaitReason | None:
-        """The wait reason for a mirror module's service that is slow to stop, or None. No node serves meanwhile."""
+        """The explanation and advice for a mirror module's service that has been stopping for 5 s or more; else None.
+
+        No node serves meanwhile.
+        """
         if self._stopping is None or time.monotonic() - self._stopping[0] < _SLOW_S:
             return None
         step = f"Wait, or run `farmctl module stop --force {self._config.name}`: the service then ends as in a crash"
@@ -89,7 +97,9 @@ class ApplicationRunner:
         return ""
 
     async def kill_application(self) -> None:
-        """Kill the module's scripts, their child processes and its services, as `forcestop` does."""
+        """Kill the module's scripts, their child processes and its services, as `forcestop` does.
+        Errors are ignored.
+        """
         with suppress(FarmError):
             await self._scripts.group.kill()
         await asyncio.gather(*(systemd.kill(unit) for unit in self._config.own_units), return_exceptions=True)
@@ -123,7 +133,7 @@ class ApplicationRunner:
         return "\n".join([*lines, ""])
 
     async def end_services(self, units: Iterable[str], before: Callable[[], None] = lambda: None) -> list[str]:
-        """Stop those of `units` that run, and return their names.
+        """Stop those of the systemd `units` that run, in reverse order, and return their names.
 
         `before` is called first if any unit runs. Raises FarmError.
         """
@@ -134,9 +144,11 @@ class ApplicationRunner:
         return running_units
 
     async def _run_transition_step(self, call: ScriptCall, row: Transition, only: Sequence[str], *, ill: bool) -> str:
-        """Run one script of a transition, and start or stop the services and agents that go with the script.
+        """Run the script `call` of the transition `row`. Return the failure's text, or "" on success.
 
-        Return the failure's text, or "" on success.
+        Before `start_both`, the module's OCF agents and services are started; after `stop_both`, they are stopped, or
+        killed if `call` has `force`. `only` limits that to these services; empty means all, and the agents. `ill` says
+        that the application is unhealthy, which shortens the wait for a stop.
         """
         services = [unit for unit in self._config.services if not only or unit in only]
         if call.name == _START:
@@ -164,7 +176,11 @@ class ApplicationRunner:
         return failure
 
     async def _stop_service(self, unit: str, *, ill: bool) -> None:
-        """Stop the service `unit` gracefully. Raises TimedOut if the service has to be killed."""
+        """Stop the service `unit` gracefully. Raises TimedOut if it takes too long; the caller must then kill it.
+
+        An unhealthy (`ill`) service gets at most 20 s. In a mirror module, such a service or a database may take longer
+        as long as it uses the processor.
+        """
         guard_s = self._config.guard.script_s
         if self._config.mode is not ModuleMode.MIRROR:
             await systemd.stop(unit, min(guard_s, _ILL_S) if ill else guard_s)
@@ -181,7 +197,11 @@ class ApplicationRunner:
             self._stopping = None
 
     async def _require_mirrored_workdir(self) -> None:
-        """Raise FarmError if the first service's working directory stays outside the replicated directory."""
+        """Raise FarmError if a mirror module's first service does not work in the replicated directory within about 5
+        s.
+
+        Does nothing for a module without the setting `works_in`.
+        """
         pair = self._config.pair
         if pair is None or not pair.works_in or not self._config.services:
             return
@@ -194,7 +214,11 @@ class ApplicationRunner:
         raise WORKS_OUTSIDE_MIRROR.error(unit=unit, path=place, replicated=pair.works_in)
 
     async def _run_script(self, call: ScriptCall, row: Transition, only: Sequence[str]) -> str:
-        """Run the module's script `call`, if the module has it. Return the failure's text, or "" on success."""
+        """Run the module's script `call`, if the module has it. Return the failure's text, or "" on success.
+
+        The script's arguments are the states and action of `row`, and the services `only`, if any. If a start lacks a
+        process, a descriptor or memory, that error is raised.
+        """
         if not self._scripts.has(call.name):
             return ""
         arguments = [*(["force"] if call.force else []), row.source, row.target, row.action]
@@ -243,7 +267,10 @@ def _overridden_units(config: ModuleConfig) -> set[str]:
 
 
 async def _stop_while_busy(unit: str, timeout_s: float) -> None:
-    """Stop a service that may hang. Raises TimedOut if the service hangs, or works for longer than `timeout_s`."""
+    """Stop the service `unit`, waiting for as long as it uses the processor, but for at most `timeout_s`.
+
+    Raises TimedOut after that time, or after 20 s in which the service does next to nothing.
+    """
     used_ns = (await systemd.show(unit)).used_ns
     while True:
         try:

@@ -9,7 +9,7 @@ from farmd.config.module.values import CheckKind, CheckPhase, ModuleCheck, Modul
 
 
 def vip_check(module: ModuleConfig) -> ModuleCheck | None:
-    """Return the module's check that targets one of its VIPs, or None if there is no such check.
+    """Return the check of the running `module` that targets one of its VIPs, or None if there is no such check.
 
     A check that needs an answer is preferred to a bare TCP connect.
     """

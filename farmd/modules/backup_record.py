@@ -42,16 +42,17 @@ class BackupRecord:
         return (self.tries, self.tried_s, self.is_held, -self.wanted_s)
 
     def allowed(self, now_s: float) -> BackupRecord:
-        """Return the record after an operator has confirmed a new mirror's data, so that backups may begin.
+        """Return this backup record with backups allowed from `now_s`: an operator has confirmed a new mirror's data.
 
         The confirmation counts as a try, so that the peer adopts the record.
         """
         return replace(self, is_held=False, tries=self.tries + 1, wanted_s=int(now_s))
 
     def is_backup_due(self, settings: BackupSettings, command: str, now_s: float, utc_offset_s: float) -> bool:
-        """Return whether a backup is due: none has succeeded since the last scheduled time or with `command`.
+        """Return whether a backup is due: none has succeeded since the last scheduled time, or the last try failed.
 
-        A backup is also due if the last try has failed.
+        One is also due if `command`, the digest of the backup command, has changed since the last try. `utc_offset_s`
+        is the local time zone's offset, in which the schedule in `settings` is read.
         """
         hour, minute = map(int, settings.at.split(":"))
         scheduled_s = int(now_s) - (int(now_s) + utc_offset_s - 3600 * hour - 60 * minute) % settings.every_s
@@ -59,20 +60,32 @@ class BackupRecord:
         return not is_current or bool(self.failures) or command != self.command
 
     def may_try(self, settings: BackupSettings, command: str, now_s: float) -> bool:
-        """Return whether a backup may be tried now: False during the pause after `command` has failed."""
+        """Return whether a backup may be tried now: False during the growing pause after a failed backup.
+
+        `command` is the digest of the backup command. A changed command may be tried at once.
+        """
         pause_s = min(_FIRST_RETRY_S * self.failures**2, _LAST_RETRY_S, settings.every_s)
         return command != self.command or not 0 <= now_s - self.tried_s < pause_s
 
     def is_overdue(self, settings: BackupSettings, now_s: float) -> bool:
-        """Return whether the next backup is late by half of `every`, beyond the time that a backup takes."""
+        """Return whether the last good backup is older than 1.5 times the backup interval, plus the time that it took.
+
+        Without a good backup, the age counts from when the module got its backup command.
+        """
         return now_s - (self.good_s or self.wanted_s) > 1.5 * settings.every_s + self.took_s
 
     def succeeded(self, command: str, state_s: float, now_s: float) -> BackupRecord:
-        """Return the record after a good backup of the data of the moment `state_s`."""
+        """Return the backup record after a good backup that ended at `now_s`, and has the data of the time `state_s`.
+
+        `command` is the digest of the backup command.
+        """
         return BackupRecord(self.wanted_s, self.tries + 1, command, int(now_s), int(state_s), round(now_s - state_s))
 
     def failed(self, command: str, cause: str, now_s: float) -> BackupRecord:
-        """Return the record after a backup that has failed, or could not be made."""
+        """Return the backup record after a backup that has failed, or could not be made, at `now_s` because of `cause`.
+
+        `command` is the digest of the backup command. If it has changed, the count of failures starts anew.
+        """
         failures = self.failures + 1 if command == self.command else 1
         tried = replace(self, tries=self.tries + 1, command=command, tried_s=int(now_s))
         return replace(tried, failures=failures, failure=cause)

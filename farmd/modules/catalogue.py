@@ -248,11 +248,11 @@ def _digest(path: Path) -> str:
 async def plan(
     name: str, wanted: ReadyOptions, me: str, taken: Mapping[str, int], free_port: int = MIRROR_PORT
 ) -> ModulePlan:
-    """Plan a module from the template `name` for this server, whose node name is `me`.
+    """Return the `module.toml` and notes for a new module from the template `name`, by inspecting this server.
 
-    `taken` maps each existing mirror's first unit to its port.
-
-    Raises NotFound if there is no such entry or none of its units, BadRequest if something is missing.
+    `wanted` has the operator's options, and `me` is this node's name. `taken` maps each existing mirror's first unit to
+    its port; a new mirror gets the first unused port from `free_port` on. Raises NotFound if there is no such template
+    or none of its units, and BadRequest if something is missing.
     """
     entry = next((template for template in entries() if template.name == name), None)
     if entry is None:
@@ -355,7 +355,11 @@ def _resolve_state_link(path: str, state: systemd.UnitState) -> str:
 def _choose_ports(
     entry: ReadyModule, unit: str, state: systemd.UnitState, wanted: ReadyOptions, notes: list[str]
 ) -> tuple[str, ...]:
-    """Return the module's ports: those that the operator named, else those the unit listens on, else the usual."""
+    """Return the module's ports: those that the operator named, else those the unit listens on, else the usual.
+
+    Remarks for the operator are appended to `notes`. Raises FarmError if no port is found, or if the unit listens only
+    on loopback and the template cannot change that.
+    """
     groups = [state.cgroup, *_child_cgroups(state.main_pid)]
     chosen = wanted.ports or _open_ports(groups, entry.only)
     loopback_ports = _open_ports(groups, entry.only, is_own=True) if entry.opened_by and not wanted.ports else ()
@@ -383,7 +387,8 @@ async def _choose_directories(
 ) -> tuple[list[str], str]:
     """Return the directories to mirror for `unit`, and the directory in which it must work (or "").
 
-    Raises BadRequest if no data directory is found.
+    `named` are directories that the operator has given, in addition to those that are discovered. Remarks for the
+    operator are appended to `notes`. Raises BadRequest if no data directory is found.
     """
     package = await package_files.of_unit(unit) if without_template([unit]) else package_files.PackageFiles()
     packaged = [folder for folder in package.data if not datafolders.is_in_memory(folder)]
@@ -428,7 +433,11 @@ async def _settings_to_mirror(
     directories: Sequence[str],
     notes: list[str],
 ) -> list[str]:
-    """Return the folders with settings that `unit` rewrites itself, and that therefore have to be mirrored."""
+    """Return the folders with settings that `unit` rewrites itself, and that therefore have to be mirrored.
+
+    `packaged` are the settings paths of the unit's package, and `directories` those that are mirrored already. Remarks
+    for the operator are appended to `notes`. The result is empty if the template lists its own `settings_files`.
+    """
     if entry.settings_files:
         return []
     folder = settings_files.own_folder(unit)
@@ -518,7 +527,8 @@ def _instances(entry: ReadyModule) -> list[str]:
 async def _find_unit(entry: ReadyModule, service: str) -> tuple[str, systemd.UnitState]:
     """Return the name and state of the unit to use: `service` if given, else the template's first installed unit.
 
-    Raises NotFound if no such unit is installed.
+    A unit that only starts another, such as an instance, is replaced by that other unit. Raises NotFound if no such
+    unit is installed.
     """
     instances = _instances(entry)
     if instances and service.removesuffix(".service") in entry.units:  # That unit only starts the instances.
@@ -541,7 +551,8 @@ async def _find_unit(entry: ReadyModule, service: str) -> tuple[str, systemd.Uni
 async def _resolve_wrapper_unit(unit: str, state: systemd.UnitState) -> tuple[str, systemd.UnitState]:
     """Return the name and state of the unit that does the work, if `unit` only starts another, else of `unit`.
 
-    Debian's postfix and openvpn, for example, only start their instances.
+    Debian's postfix and openvpn, for example, only start their instances. Raises UNIT_HAS_PARTS if `unit` starts
+    several.
     """
     parts = await systemd.active_relatives(unit, "ConsistsOf", ".service") if state.sub == "exited" else []
     parts = [part.removesuffix(".service") for part in parts]
@@ -556,9 +567,10 @@ def _protocol_check(vip: Address, port: str, speaks: str) -> str:
 
 
 async def _choose_check(vip: Address, port: str, notes: list[str]) -> str:
-    """Try the local `port`, and return the TOML of the best check for it, or "" for no check.
+    """Try `port` (such as `80/tcp`) on this server, and return the TOML of the best check for it at `vip`, or "".
 
-    That is a DNS query for port 53, and otherwise an HTTP request, a TLS handshake or a plain connection.
+    That is a DNS query for `53/udp`, and otherwise an HTTP request, a TLS handshake or a plain connection. If the check
+    is weak or missing, a remark for the operator is appended to `notes`.
     """
     if port == _NAMES:
         return await _dns_check(vip, notes)
@@ -583,7 +595,8 @@ async def _choose_check(vip: Address, port: str, notes: list[str]) -> str:
 async def _dns_check(vip: Address, notes: list[str]) -> str:
     """Return the TOML of a DNS check at `vip`, or "" if the local name server does not answer the query now.
 
-    A TCP check is no substitute: it would also pass when the server hangs.
+    In that case advice for the operator is appended to `notes`. A TCP check is no substitute: it would also pass when
+    the server hangs.
     """
     try:
         async with asyncio.timeout(_POLL_S):

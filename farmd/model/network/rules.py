@@ -186,10 +186,10 @@ class RuleBook:
         return rules[at] if at >= 0 and port in rules[at].ports else None
 
     def orphan(self, vip: Address, protocol: Protocol) -> Rule | None:
-        """Return the rule for an IP fragment without ports, whose first fragment this node has not seen, or None.
+        """Return the rule of `vip` and `protocol` for an IP fragment whose port is unknown; None if the port matters.
 
-        If all rules of the VIP and protocol have the same group, and the same affinity other than `client-ip-port`, the
-        port does not matter, and the first of these rules is taken. Else None.
+        The port does not matter if all these rules have the same group, and the same affinity other than
+        `client-ip-port`. Then the rule with the lowest index is taken. Without any rule, the result is None too.
         """
         rules = self._services.get((vip, protocol), [])
         first = min(rules, key=lambda rule: rule.index, default=None)

@@ -34,7 +34,7 @@ class VipService:
 
 
 def port_and_protocol(text: str) -> tuple[int, Protocol]:
-    """Read `80` or `53/udp`. Raises ValueError."""
+    """Parse text such as `80` or `53/udp` into the port number and the protocol (TCP by default). Raises ValueError."""
     number, _, protocol = text.partition("/")
     if not 1 <= int(number) <= 65535:
         raise ValueError(text)
