@@ -104,7 +104,10 @@ class ConfigStore:
         return stored if stored.id == config_id else None
 
     def ports(self, newest: FarmConfig) -> set[int]:
-        """Return the heartbeat ports of all stored configurations. This server's engine may have each of them open."""
+        """Return the heartbeat ports of all stored configurations. This server's engine may have each of them open.
+
+        `newest` supplies this server's local settings, which the stored configurations lack.
+        """
         ports = set()
         for path in self._folder.glob("*.json"):
             with suppress(OSError, ValueError, LookupError, FarmError):
@@ -112,8 +115,9 @@ class ConfigStore:
         return ports
 
     def overrides(self, newest: ConfigId) -> Overrides:
-        """Return the stored drains and weights; without weights that were set under a configuration other than
-        `newest`.
+        """Return the administrator's stored drains and weights; empty ones if the file is missing or damaged.
+
+        The weights are left out if they were set under another configuration than `newest`.
         """
         with suppress(OSError, ValueError, LookupError, TypeError):
             data = json.loads(self._overrides.read_text())
@@ -165,9 +169,10 @@ class EngineStart:
 
     @classmethod
     def read(cls, newest: KeyedConfig, tables: Generations | None) -> Self:
-        """Read the engine's starting state from the state folder. `newest` is the current farm.toml.
+        """Read the configurations, overrides and voter set with which an engine starts from the state folder.
 
-        A configuration for which the filter has no `tables` cannot be used, so it is left out.
+        `newest` is the current farm.toml. A configuration for which the filter has no `tables` cannot be used, so it is
+        left out. `tables` is None on a node without a filter.
         """
         store = ConfigStore(newest.config.state_dir)
         in_force_id = store.in_force()
@@ -189,9 +194,10 @@ class EngineStart:
         return cls(tuple(configs), None if voters_text is None else read_voter_set(voters_text))
 
     def without_taken_port(self, newest: FarmConfig) -> tuple[Self, FarmConfig]:
-        """Return this start and `newest`, falling back to the old heartbeat port if a process holds the new one.
+        """Return this starting state and the farm.toml `newest`, both adjusted if a new heartbeat port is not free.
 
-        The configuration that waits with the new port is then left out.
+        If `newest` has another port than the first configuration, and a process holds it, `newest` gets the old port
+        and the configuration that waits with the new one is left out. Otherwise both are returned unchanged.
         """
         port = self.configs[0].endpoints.port if self.configs else newest.port
         if port != newest.port and is_taken(newest.me.addresses, newest.port):

@@ -46,7 +46,11 @@ class FilterControls:
 
     @classmethod
     def open(cls, config: FarmConfig) -> Self:
-        """Open the filter that farmd has pinned. Raises KernelError if `config` needs a filter and there is none."""
+        """Open the maps of the filter that farmd has pinned, and return the controls for them.
+
+        If `config` uses no filter, they are empty, except for the lease of a fence. Raises KernelError if `config`
+        needs a filter and there is none.
+        """
         if not config.filters:
             return cls._of_lone_fence(config) if config.me.role is Role.NODE else cls()
         from farmd.cluster.engine.nat import watch_for_ever
@@ -87,6 +91,7 @@ class FilterWriter:
     """Writes bitmaps and lease into the filter, and remembers what it wrote. A new filter accepts nothing."""
 
     def __init__(self, kernel: KernelBitmaps | None) -> None:
+        """Prepare to write into the filter's maps `kernel`. With None, as on a witness, writes are only remembered."""
         self._kernel = kernel
         self.bitmaps: list[Bitmaps] = [CLOSED] * MAX_GROUPS
         """The bitmaps that were written last, by group."""

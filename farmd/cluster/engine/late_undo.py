@@ -17,9 +17,10 @@ LATE_NS = 20 * 10**9
 
 
 def should_step_aside(status: NodeStatus, me: NodeId) -> bool:
-    """Return whether other members wait with a configuration that the late node `me` lacks, and can serve its groups.
+    """Return whether the node `me`, late for an undo of the configuration, should leave the view so that it can go on.
 
-    If they cannot, the node stays: clients that are served under a bad configuration may be better off than unserved.
+    That is so if other members wait with a configuration that `me` lacks, and can serve all its groups. If they cannot,
+    the node stays: clients that are served under a bad configuration may be better off than unserved.
     """
     view = status.view
     own_config_ids = next((peer.config_ids for peer in status.peers if peer.node == me), ())

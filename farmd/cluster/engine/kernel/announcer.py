@@ -63,10 +63,11 @@ class Announcer:
         self._wire: socket.socket | None = None
 
     def configure(self, places: Whereabouts) -> None:
-        """Adopt the VIPs, interfaces and MAC of the current farm.toml, and announce them if they have changed.
+        """Adopt the VIPs, interfaces and MAC in `places`, and announce them if they changed and this is the spokesman.
 
-        Every node announces a move to another virtual MAC, because the spokesman misses it while its daemon is away.
-        Without a virtual MAC, a node announces itself if it got another MAC address while its daemon was away.
+        The spokesman is the node that announces for the whole cluster. Every node announces a move to another virtual
+        MAC, because the spokesman misses it while its daemon is away. Without a virtual MAC, a node announces itself if
+        it got another MAC address while its daemon was away.
         """
         has_moved = places.virtual_mac not in (None, self._places.virtual_mac)
         has_moved |= places.virtual_mac is None and own_macs(self._places) != self._own_macs
@@ -89,17 +90,21 @@ class Announcer:
         self._timers = [asyncio.get_running_loop().call_later(delay_s, self._send_round) for delay_s in ROUNDS_S]
 
     def contradict(self, *, spokesman_only: bool) -> None:
-        """Announce the VIPs at once because another host claims one, unless rounds are under way.
+        """Announce the VIPs at once because another host claims one, unless announcements are under way.
 
-        Every node does that, because the spokesman hears of no claim while its daemon is away. In `directed` only the
-        spokesman does: there each node would name its own MAC address, and so contradict the others.
+        With a virtual MAC every node does that, because the spokesman (the node that announces for the cluster) hears
+        of no claim while its daemon is away. With `spokesman_only`, and in `directed`, only the spokesman does: in
+        `directed` each node would name its own MAC address, and so contradict the others.
         """
         any_node = not spokesman_only and self._places.virtual_mac is not None
         if (any_node or self._speaks()) and not self._timers:
             self.announce()
 
     def remind(self) -> None:
-        """Repeat the announcement of the virtual MAC every `REMIND_S` from now on."""
+        """Announce the VIPs now and every `REMIND_S`, whenever there is a virtual MAC and this node is the spokesman.
+
+        The spokesman is the node that announces for the whole cluster.
+        """
         self._reminder = asyncio.get_running_loop().call_later(REMIND_S, self.remind)
         if self._places.virtual_mac is not None and self._speaks():
             self._send_round()

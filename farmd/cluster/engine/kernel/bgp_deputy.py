@@ -36,6 +36,9 @@ class BgpDeputy:
     """Renews BGP announcements from a child process while farmd is silent. Idle until farmd has named VIPs."""
 
     def __init__(self, node: Node, me: NodeId, configs: Mapping[ConfigId, EngineConfig]) -> None:
+        """Prepare to stand in for farmd on the node `me`. `node` gives its lease and view, and `configs` their
+        settings.
+        """
         self._node, self._me, self._configs = node, me, configs
         self._needs: Mapping[str, Sequence[str]] = {}
         self._until_ns = memoryview(mmap.mmap(-1, 8 * MAX_VIPS)).cast("q")
@@ -45,7 +48,8 @@ class BgpDeputy:
     def record_renewal(self, needs: Mapping[str, Sequence[str]]) -> None:
         """Record that farmd has just renewed its BGP announcements, and restart the wait for its silence.
 
-        `needs` maps each announced VIP to the names of the groups that this node must serve for it.
+        Kills the child process that has stood in for farmd, if any. `needs` maps each announced VIP to the names of the
+        groups that this node must serve for it; if it is empty, no child will be started.
         """
         self._needs = needs
         self._child.kill_child()
@@ -86,9 +90,10 @@ class BgpDeputy:
 
 
 def _renew_announcements(vips: Sequence[Address], until_ns: Sequence[int], lifetime_s: int) -> None:
-    """Renew, in the child process, the BGP announcement of each VIP until its deadline in `until_ns` passes.
+    """Renew, in the child process, the BGP announcement of each VIP until its deadline passes; then withdraw it.
 
-    Returns when no VIP is announced any more.
+    `until_ns` has the deadlines in the order of `vips`, and the engine keeps changing them. Each renewal lasts
+    `lifetime_s`. Returns when no VIP is announced any more.
     """
     kept, due_s = set(vips), 0.0
     while kept:

@@ -56,7 +56,11 @@ class Directed:
         ask: socket.socket,
         send: MessageSender,
     ) -> None:
-        """Set up the exchange for `interfaces`, in the order of farm.toml. `ask` is any socket, for ioctls."""
+        """Set up the exchange of MAC addresses for the service `interfaces`, in the order of farm.toml.
+
+        `bitmaps` and `routes` are the filter's maps. `ask` is any socket, for ioctls. `send` sends a message to one
+        node, or with None to all peers.
+        """
         self._groups = len(config.groups)
         self._others = {member.id for member in config.nodes if member.id != config.me.id}
         self._bitmaps, self._routes = bitmaps, routes
@@ -70,7 +74,8 @@ class Directed:
     def configure(self, interfaces: Sequence[str], *, reads_ttl: bool = True) -> None:
         """Adopt the interfaces of the current farm.toml, and send their MAC addresses to all peers.
 
-        `reads_ttl`: whether the daemon's filter does. This engine outlives a downgrade, which brings an older filter.
+        `reads_ttl` says whether the daemon's filter finds a forwarded frame's hop count in its TTL. This engine
+        outlives a downgrade, which brings an older filter that does not.
         """
         if (list(interfaces), reads_ttl) != (list(self._interfaces), self._reads_ttl):
             self._known.clear()  # The peers' addresses were written for the old interfaces, or the old filter.

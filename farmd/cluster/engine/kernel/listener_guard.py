@@ -56,9 +56,10 @@ class ListenerGuard:
         emit: Callable[[Event], None],
         replayer: Replayer | None = None,
     ) -> None:
-        """Prepare the watch. `mark_unavailable(group, cause, rules)` reports how many rules are unserved; `emit` logs.
+        """Prepare to watch this node's listeners through the filter's `guard`.
 
-        `replayer` gives an application that is back those of its clients that were held back.
+        `mark_unavailable(group, cause, count)` reports how many rules of a group are unserved, and `emit` logs an
+        event. `replayer` gives an application that is back those of its clients that were held back.
         """
         self._rules: dict[int, Rule] = {}
         self._guard = guard
@@ -94,7 +95,10 @@ class ListenerGuard:
         self._quiet.clear()
 
     def set_rules(self, rules: Sequence[Rule], groups: int) -> None:
-        """Switch to the filter's new `rules` and number of `groups`. Missing rules stay missing, under new indices."""
+        """Switch to the filter's new `rules` and number of `groups`.
+
+        A rule that had no listener, or failed its probes, keeps that state under its new index.
+        """
         rules = with_listeners(rules)
         unanswered = {_service_key(self._rules[index]) for index in self.unanswered}
         self.unanswered = {rule.index for rule in rules if _service_key(rule) in unanswered}
@@ -135,30 +139,38 @@ class ListenerGuard:
         self._guard.watch(self._rules, self._rules.keys() - self.missing.keys() - self._quiet.keys(), hold)
 
     def _should_hold_clients(self, index: int) -> bool:
-        """Return whether to hold back the clients of a missing rule: another node, or a restart, may soon answer."""
+        """Return whether to hold back new clients of the rule `index`, which has lost its listener.
+
+        That is so if another node could take the rule's group, or within `_RESTART_NS` of the loss, when a restart may
+        still answer them.
+        """
         return self._rules[index].group in self._relieved.groups or boot_ns() - self.missing[index] < _RESTART_NS
 
     def _report_group(self, group: int) -> None:
-        """Report to the core how many rules of `group` are missing or unanswered."""
+        """Tell the membership protocol how many rules of `group` have no listener, or fail their
+        probes on this node.
+        """
         missing = sum(self._rules[index].group == group for index in self.missing.keys() | self.unanswered)
         self._mark_unavailable(group, Unavailability.NO_LISTENER, missing)
 
     def _on_alarm(self) -> None:
-        """Read the filter's alarms, and mark their rules as missing."""
+        """Read the filter's alarms, and mark the rules that they name as having lost their listener."""
         self._mark_missing(self._guard.alarms())
 
     def examine(self, rules: Sequence[int]) -> None:
-        """Check `rules` that farmd has found unserved, and mark those without a listener as missing.
+        """Check the rules with the indices `rules`, which farmd has found unserved, and mark those without a listener.
 
-        This covers the time before a client comes and raises the filter's alarm.
+        Their groups are then reported as unavailable. This covers the time before a client comes and raises the
+        filter's alarm.
         """
         watched = self._rules.keys() & set(rules)
         self._mark_missing({index for index in watched if not self._is_served(self._rules[index], unsure=True)})
 
     def _mark_missing(self, rules: set[int]) -> None:
-        """Mark the rules with these indices as missing, report their groups, and start polling for their return.
+        """Record that the rules with the indices `rules` have lost their listener, and start polling for its return.
 
-        A port range that still has a listener is only muted for `_RANGE_AGAIN_S`.
+        Reports their groups as unavailable, updates the filter and logs an event for each. A port range that still has
+        a listener is only kept from raising alarms for `_RANGE_AGAIN_S`.
         """
         lost = []
         for index in sorted(rules & self._rules.keys() - self.missing.keys() - self._quiet.keys()):
@@ -184,7 +196,11 @@ class ListenerGuard:
         self._update_filter()
 
     def _is_served(self, rule: Rule, *, unsure: bool) -> bool:
-        """Return whether a listener serves `rule`, or farmd has found that NAT does; `unsure` if the kernel fails."""
+        """Return whether a listener serves `rule`, or farmd has found that NAT does.
+
+        Also True if the filter has no record of a listener for the rule. If the kernel cannot be asked, the result is
+        the value of `unsure`.
+        """
         if not self._guard.has_listened(rule.index):
             return True
         try:

@@ -31,6 +31,9 @@ class ClockSteps:
     """Notices that CLOCK_REALTIME was set."""
 
     def __init__(self) -> None:
+        """Arm a timer that the kernel cancels when the clock is set. If that fails, `has_stepped`
+        always returns True.
+        """
         self._timer, self._poll = -1, select.poll()
         with suppress(OSError):
             self._timer = libc.call("timerfd_create", time.CLOCK_REALTIME, os.O_NONBLOCK | os.O_CLOEXEC)
@@ -71,6 +74,10 @@ class ArrivalClock:
         real_ns: Callable[[], int] = time.time_ns,
         now_ns: Callable[[], int] = boot_ns,
     ) -> None:
+        """Measure the offset between the clocks `real_ns` (CLOCK_REALTIME) and `now_ns` (CLOCK_BOOTTIME).
+
+        `has_stepped` says whether CLOCK_REALTIME may have been set since it was last asked.
+        """
         self._has_stepped, self._real_ns, self._now_ns = has_stepped, real_ns, now_ns
         self._lead_ns = self._least_ns = max(self._measure_ns() for _ in range(3))
         self._trusted_from_ns = 0

@@ -47,8 +47,9 @@ class Thefts:
         """When a detour last began within a second after the end of the one before."""
 
     def record_detours(self, now_ns: int, astray: frozenset[NodeId]) -> None:
-        """Record that exactly the members in `astray` now get broadcast frames, and notice detours
-        that recur at once.
+        """Record that exactly the members in `astray` now get their heartbeats in broadcast frames (a detour).
+
+        A detour that begins within `_SOON_NS` after the member's last one ended is noted as a sign of stolen frames.
         """
         self._ended_ns |= dict.fromkeys(self._astray - astray, now_ns)
         for node in (astray - self._astray) & self._ended_ns.keys():
@@ -57,10 +58,11 @@ class Thefts:
         self._astray = astray
 
     def warnings(self, now_ns: int, name: Callable[[NodeId], str], peers: Iterable[PeerStatus]) -> tuple[Finding, ...]:
-        """Return a warning for each member that is heard, but has lately needed one broadcast detour after another.
+        """Return a warning for each of `peers` that is heard, but has lately needed broadcast frames again and again.
 
-        A member that starts, fails or is unfit explains detours, also those of other members. So there is no warning
-        while a member is unfit, and a detour counts only if it began after the last change of any member's state.
+        That suggests that another host steals its frames. `name` gives a node's name. A member that starts, fails or is
+        unfit explains such detours, also those of other members. So there is no warning while a member is unfit, and a
+        detour counts only if it began after the last change of any member's state.
         """
         peers = tuple(peers)
         if any(peer.state is MemberState.UNFIT for peer in peers):

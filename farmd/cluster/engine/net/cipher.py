@@ -18,6 +18,9 @@ class SenderCipher:
     """The cipher and receive state for one key of one run (incarnation) of a sender's engine."""
 
     def __init__(self, keys: bytes) -> None:
+        """Set up the cipher. The first 32 bytes of `keys` are the AES-GCM-SIV key; the rest keys
+        the sequence numbers.
+        """
         self.aead = AESGCMSIV(keys[:32])
         self._steps = keys[32:]
         self.seq = 0

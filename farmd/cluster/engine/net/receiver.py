@@ -90,12 +90,12 @@ class Receiver:
         answered: Callable[[NodeId, int], None] = lambda *_: None,
         end: Callable[[], None] = lambda: None,
     ) -> None:
-        """Set up the reading of `transport`, with these callbacks.
+        """Set up the reading of `transport`'s datagrams, which `channel` decrypts.
 
-        - `deliver` gets the current time, the arrival time, and a message.
-        - `begin` and `end` are called around each read that a datagram has triggered.
-        - `heard` gets the time and the index of the network on which a peer was heard.
-        - `answered` gets a peer that has answered a challenge, and the port from which it did.
+        `name` gives a node's name, for warnings. `deliver` gets the current time, the arrival time, and a message.
+        `begin` and `end` are called around each read that a datagram has triggered. `heard` gets the time and the index
+        of the network on which a peer was heard. `answered` gets a peer that has answered a challenge, and the port
+        from which it did.
         """
         self._transport = transport
         self._channel = channel
@@ -138,7 +138,7 @@ class Receiver:
     def doze(self, now_ns: int, *, may: bool) -> None:
         """Let routine datagrams wait for the next `read` without waking the engine, or stop doing so.
 
-        They wait only if `may` is set, timestamps are trusted, and no rubbish has come lately.
+        They wait only if `may` is set, the kernel's timestamps are trusted, and no invalid datagrams have come lately.
         """
         is_dozing = may and self._clock.is_trusted and now_ns >= self._alert_until_ns
         if is_dozing != self._is_dozing:
@@ -160,14 +160,20 @@ class Receiver:
         self._steps.close()
 
     def _listen_to(self, own: socket.socket) -> None:
-        """Register the socket `own` with the event loop, and its twin unless the engine dozes."""
+        """Register the heartbeat socket `own` with the event loop, unless it is closed.
+
+        Its twin, the socket for routine datagrams, is registered too, unless those are left to wait (see `doze`).
+        """
         if own.fileno() >= 0:
             self._networks[own] = self._transport.network(own)
             asyncio.get_running_loop().add_reader(own, self._on_readable)
             self._watch_twin(own, is_wanted=not self._is_dozing)
 
     def _watch_twin(self, own: socket.socket, *, is_wanted: bool) -> None:
-        """Start or stop waking the engine for routine datagrams, which arrive at the twin of the socket `own`."""
+        """Start or stop, as `is_wanted` says, waking the engine for routine datagrams.
+
+        Those arrive at a second socket, the twin of the heartbeat socket `own`. Does nothing if there is no open twin.
+        """
         if (twin := self._transport.twin(own)) is None or twin.fileno() < 0:
             return
         if is_wanted:
@@ -182,7 +188,11 @@ class Receiver:
         self._end()
 
     def _process_batch(self, own: socket.socket, network: int, arrivals: list[Arrival], began_ns: int) -> None:
-        """Decrypt a batch of `arrivals` from the socket `own`, deliver the messages, and handle the dropped ones."""
+        """Decrypt a batch of `arrivals` from the socket `own`, deliver the messages, and handle the dropped datagrams.
+
+        `network` is the index of the socket's heartbeat network. `began_ns` is when reading the batch began, from which
+        the time wasted on useless datagrams is counted.
+        """
         if began_ns - self._rubbish_ns > _QUIET_NS:
             self._flood_source, self._copies = "", 0
         worthless = 0
@@ -202,9 +212,10 @@ class Receiver:
             self._bound_waste(own, arrivals, worthless, began_ns)
 
     def _bound_waste(self, own: socket.socket, arrivals: list[Arrival], worthless: int, began_ns: int) -> None:
-        """Limit the cost of a batch with `worthless` datagrams: rest the socket, and in a flood start a siege.
+        """Limit the time spent on useless datagrams: pause the socket `own` if they have taken too much of it.
 
-        In a siege the kernel admits only the sequence numbers that members use next.
+        `worthless` of the `arrivals` yielded no message, and reading them began at `began_ns`. In a flood this also
+        warns, and for `_SIEGE_NS` has the kernel admit only the sequence numbers that members use next.
         """
         now_ns = boot_ns()
         if self._flood_source or worthless >= _RUSH:
@@ -246,7 +257,10 @@ class Receiver:
         return bool(self._siege_end_ns) and now_ns < self._siege_end_ns + _SIEGE_NS
 
     def warnings(self, peers: Sequence[PeerStatus] = ()) -> tuple[Finding, ...]:
-        """Return the current warnings about heartbeat traffic: floods, wrong keys, a closed port, diverted frames."""
+        """Return the current warnings about heartbeat traffic: floods, wrong keys, a closed port, diverted frames.
+
+        A warning that a node has another key is left out while `peers` shows that it is heard.
+        """
         now_ns = boot_ns()
         heard = {peer.node for peer in peers if peer.state not in _NOT_HEARD}
         recent = (
