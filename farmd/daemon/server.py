@@ -174,7 +174,7 @@ class Daemon:
         return RUN_DIRECTORY_READ_ONLY.error(folder=self.server.api_socket.parent, remedy=step)
 
     async def heard(self) -> Mapping[NodeId, ConfigId | None]:
-        """Return the ids of the nodes that send heartbeats, each with a configuration's id, as `LocalFarm.heard` does.
+        """Return the nodes that send heartbeats, each with the id of the configuration it loaded last, if known.
 
         Empty on a server that is in no cluster.
         """
@@ -187,8 +187,8 @@ class Daemon:
     def reload(self, there: Mapping[NodeId, int] | None = None, view: View | None = None) -> None:
         """Check the configuration files, and have farmd restart with them.
 
-        `there` has the ids of the other nodes that are heard, and `view` is the current view. Both go to
-        `Reloader.check`.
+        Pass `there` and `view` if the files were edited on this node: `there` has the connection count of each node
+        that sends heartbeats, and `view` is the current view.
 
         If all nodes must agree on the change, this process ends with `Ending.RELOAD` when a view puts it in force;
         otherwise at once. A reload is simply a restart whose files were checked first. Restarts are safe under traffic,

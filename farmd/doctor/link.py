@@ -57,7 +57,11 @@ _SETTING_WHY = {
 def diagnose(
     facts: LinkFacts, wanted: AttachMode, virtual_mac: bytes, ipv4: bool, delivery: Delivery = Delivery.FLOOD
 ) -> Iterator[Diagnosis]:
-    """Yield the diagnoses of all checks of one interface for the attach mode `wanted`. `ipv4`: there is an IPv4 VIP."""
+    """Yield the diagnoses of all checks of one interface, for the configured attach mode `wanted`.
+
+    `ipv4` says that there is an IPv4 VIP, which adds the checks of ARP and rp_filter. With `delivery` directed, the
+    interface must forward packets; otherwise it must accept frames for `virtual_mac`.
+    """
     directed = delivery is Delivery.DIRECTED
     yield check_link_up(facts)
     yield check_foreign_xdp(facts, wanted)
@@ -97,6 +101,8 @@ def check_foreign_xdp(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
 
 def check_attach_mode(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Diagnosis:
     """Judge the mode in which the filter is or would be attached to the interface, and explain it.
+
+    `wanted` is the attach mode in farm.toml, and `directed` says that the delivery is `directed`.
 
     Native mode is in the driver and drops fastest; tc and generic are behind the driver, and work everywhere.
     """
@@ -182,7 +188,10 @@ def check_forwarding(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
 
 
 def check_vlan_offload(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Diagnosis:
-    """Judge whether the NIC strips VLAN tags before a native filter sees them, so that its answers would have none."""
+    """Judge whether the NIC strips VLAN tags before a native filter sees them, so that its answers would have none.
+
+    `wanted` is the attach mode in farm.toml. `directed`, for that delivery, changes only the finding's text.
+    """
     behind = facts.interface.kind == "veth" or _avoids_native(facts, wanted)
     behind = facts.ours.mode != "native" if facts.ours else behind
     if not facts.features.get("rx-vlan-hw-parse") or behind:

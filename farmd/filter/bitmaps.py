@@ -60,7 +60,10 @@ class KernelBitmaps:
         self._renew.close()
 
     def _run_lease_program(self, verb: int, deadline_ns: int) -> int:
-        """Run the BPF program that reads or writes the lease, and return the nanoseconds left of the lease."""
+        """Run the BPF program that reads or writes the lease, and return the nanoseconds left of the lease.
+
+        `verb` is FARM_LEASE_READ or FARM_LEASE_WRITE, and `deadline_ns` the deadline to write (CLOCK_BOOTTIME).
+        """
         call = ffi.new("struct farm_lease_call *", {"deadline_ns": deadline_ns, "tick_ns": self._tick_ns, "verb": verb})
         self._renew.run_syscall(call)
         return int(call.left_ns)
@@ -74,7 +77,10 @@ def _group_slice(group: int) -> slice:
 
 
 def _write_bitmaps(at: Any, bitmaps: Bitmaps, directed: bool) -> None:
-    """Write one group's bitmaps to the C pointer `at`. Done in C, because a takeover waits for it."""
+    """Write one group's `bitmaps` to the C pointer `at`. Done in C, because a takeover waits for it.
+
+    With `directed`, the filter forwards packets of other nodes' buckets to their owners.
+    """
     packed_bitmaps = (bitmap_bytes(bitmap) for bitmap in (bitmaps.own, bitmaps.held, bitmaps.fresh, bitmaps.bereft))
     lib.farm_write_bitmaps(at, *packed_bitmaps, directed)
 

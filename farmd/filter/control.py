@@ -103,6 +103,7 @@ class Filter:
         """Load the filter, write its tables, and attach it to `config.interfaces`. Raises KernelError.
 
         `in_force` is the id of the configuration that an engine now serves, if any: only the engine may change that.
+        `hash_key` is the key of the bucket hash. `object_path` replaces the compiled XDP filter.
 
         Pins of an earlier run in `config.pin_dir` are reused: maps keep bitmaps, lease and counters, and links get the
         new program without a gap. If the maps' layout has changed and an engine serves, the old filter stays until the
@@ -152,8 +153,9 @@ class Filter:
     ) -> bytes:
         """Write the tables of `config` beside the active ones, and return them. `generations.publish` activates them.
 
-        Call this only while no engine can publish the tables that were staged before. For `retired` and `vips_at` see
-        `tables.encode`.
+        Call this only while no engine can publish the tables that were staged before. The client limits of `config` are
+        written too. `retired` are VIPs of the previous configuration, whose packets must still be dropped. `vips_at`
+        replaces the virtual MAC of `config`.
         """
         table = tables.encode(config, hash_key, choose_interfaces(config, interfaces), retired, vips_at)
         self.generations.stage(table)
@@ -207,9 +209,9 @@ class Filter:
         return new_attachment.mode
 
     def forget_lost(self, present: Collection[int]) -> bool:
-        """Forget attachments that were removed from outside on the interface indices in `present`.
+        """Drop the record of each attachment that something else has removed, and return whether there was any.
 
-        Returns whether there were any.
+        Only the interfaces whose indices are in `present` are examined.
         """
         before = self.attachments
         self.attachments = tuple(
@@ -248,7 +250,7 @@ class Filter:
         return Probe(VERDICTS[run.result & 0xFF], run.frame, REASONS[run.result >> 8 & 0xFF], run.result >> 16)
 
     def take_connections(self, rules: RuleBook, *, keep: bool = False) -> list[ClientConnection]:
-        """Return the open connections that other nodes had for `rules`, which are rules of fenced groups.
+        """Return the open client connections that other nodes had for `rules`, which are rules of fenced groups.
 
         The filter then forgets these connections, unless `keep` is set.
         """
@@ -308,8 +310,9 @@ class Filter:
         self.attachments = tuple(attachments)
 
     def _fence_loopback(self, config: FarmConfig, *, waits: bool = False) -> None:
-        """Attach the fence to lo if `config` has fenced groups, else detach it. With `waits`, only
-        mark lo for later.
+        """Attach the fence to lo if `config` has fenced groups, else detach it.
+
+        With `waits`, lo is only marked, and gets the fence when the waiting filter is activated.
         """
         fence.mark_fence_only(self._pin_dir, [fence.LOOPBACK] if config.fenced else [])
         if not waits:
@@ -318,7 +321,11 @@ class Filter:
     def _attach_one(
         self, config: ClusterConfig, facts: InterfaceFacts, *, waits: bool = False, failed: AttachMode | None = None
     ) -> Attachment:
-        """Attach fence and filter to one interface, and return the attachment. See `links.attach` for the options."""
+        """Attach fence and filter to the interface `facts`, and return the attachment. Raises KernelError.
+
+        With `waits`, an old filter and fence stay attached until this filter is activated. `failed` is a mode in which
+        the filter has missed frames, so that `auto` tries the next one.
+        """
         directed = config.delivery is Delivery.DIRECTED
         if not waits:
             fence.attach_fence(self._loaded.programs["farm_fence"], facts.ifindex, self._pin_dir)

@@ -184,7 +184,10 @@ def write_local_programs(table: Map, programs: LocalPrograms) -> None:
 
 
 def take_connections(table: Map, rules: RuleBook, *, keep: bool = False) -> list[ClientConnection]:
-    """Return the open connections in `table` that match the fenced `rules`, and delete them unless `keep`."""
+    """Return the open connections of fenced groups in the filter's map `table` that match `rules`.
+
+    They are deleted from the map, unless `keep` is set.
+    """
 
     def has_rule(connection: ClientConnection) -> bool:
         """Return whether one of the rules covers the connection's VIP and port."""

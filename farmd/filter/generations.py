@@ -52,7 +52,10 @@ class Generations:
         self._tables[other * _BYTES : (other + 1) * _BYTES] = table
 
     def update_interfaces(self, table: bytes) -> None:
-        """Write this host's interfaces into both sets of tables. Attach a new interface only after that."""
+        """Copy the interfaces from the encoded `table` into both sets of tables.
+
+        Attach the filter to a new interface only after that.
+        """
         for start in (0, _BYTES):
             self._tables[start + _PLACES_AT : start + _PLACES_END] = table[_PLACES_AT:_PLACES_END]
 

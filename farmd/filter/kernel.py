@@ -24,7 +24,11 @@ _AS_ROOT = "Run it as root, or give it CAP_BPF, CAP_PERFMON and CAP_NET_ADMIN"
 
 
 def kernel_error(subject: str, number: int, what: str, next_step: str = "See `dmesg` and report it") -> FarmError:
-    """Return a KernelError for the errno `number` (of either sign), with the last lines that libbpf printed."""
+    """Return a KernelError for the errno `number` (of either sign), with the last lines that libbpf printed.
+
+    `subject` names the object, and `what` says what failed, such as "cannot be pinned". The remedy is `next_step`,
+    unless this process lacks the capabilities for BPF.
+    """
     number = abs(number)
     if number in (errno.EPERM, errno.EACCES) and not _may_use_bpf():
         next_step = _AS_ROOT
@@ -152,9 +156,10 @@ class Program(Descriptor):
         return int(info.id), ffi.string(info.name).decode(errors="replace")
 
     def run_xdp(self, frame: bytes, ifindex: int = 0, repeat: int = 1, *, at_tc: bool = False) -> TestRun:
-        """Test-run the program on `frame` (14 bytes at least) as if it had arrived on `ifindex` (0: lo).
+        """Test-run the program `repeat` times on `frame` (14 bytes at least), as if it had arrived on `ifindex`.
 
-        Set `at_tc` if the program is the tc build.
+        Returns the program's result and the frame as it left. An `ifindex` of 0 is lo. Set `at_tc` if the program is
+        the tc build.
         """
         out = ffi.new("char[]", len(frame) + 256)
         size = ffi.new("uint32_t *", len(frame) + 256)
@@ -178,7 +183,10 @@ class FilterLink(Descriptor):
 
     @classmethod
     def create(cls, program: Program, ifindex: int, flags: int) -> Self:
-        """Attach the XDP `program` to an interface and return the link. Raises OSError, for the caller to explain."""
+        """Attach the XDP `program` to the interface `ifindex`, and return the link.
+
+        `flags` are the XDP flags that choose the mode. Raises OSError, for the caller to explain.
+        """
         lib.farm_log_start()
         fd = lib.farm_link_create(program.fd, ifindex, flags)
         if fd < 0:

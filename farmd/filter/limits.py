@@ -29,7 +29,10 @@ class KernelLimits:
         self._exempt = exempt
 
     def write(self, wanted: Sequence[LimitedRules], generations: Collection[int], active: int) -> None:
-        """Write the per-client limits `wanted` for these `generations` of tables. `active` is the generation in use."""
+        """Write the per-client limits `wanted`, and their exempt networks, for these `generations` of tables.
+
+        `active` is the generation in use. If it lacks one of the limits, the counts of all clients are reset.
+        """
         by_rule = ffi.new("struct farm_client_limit[]", lib.FARM_RULE_ROOM)
         for limited in wanted:
             limits = limited.limits
@@ -47,7 +50,7 @@ class KernelLimits:
                 ffi.memmove(kernel.by_rule[generation], by_rule, ffi.sizeof(by_rule))
 
     def count_excess(self, limited: LimitedRules) -> int:
-        """Return how many attempts have gone beyond these limits. This is much cheaper than `read`."""
+        """Return how many connection attempts have exceeded the limits of `limited`. Much cheaper than `read`."""
         with self._memory() as kernel:
             return sum(kernel.excess[rule].connections + kernel.excess[rule].rate for rule in limited.rules)
 

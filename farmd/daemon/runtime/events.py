@@ -136,8 +136,7 @@ class EventLog:
         return self._lost or self._disk.is_behind
 
     def append(self, kind: str, text: str, data: Mapping[str, Any] | None = None) -> EventData:
-        """Log an event of type `kind`, wake all callers that wait for one, and return it. `data` holds plain JSON
-        values.
+        """Log an event of type `kind`, wake all waiting readers, and return it. `data` holds plain JSON values.
 
         An event that a command causes directly gets the name of its caller in `data`, as `by`. One that
         reports a finding gets its `code`.
