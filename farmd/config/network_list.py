@@ -158,7 +158,11 @@ def _cells(line: str) -> list[str]:
 
 
 def _address_cells(line: str, prefix_column: int | None) -> list[list[str]]:
-    """Return the networks of each cell of a line, or else of each word, that is an address, a network or a range."""
+    """Return a list of networks for each cell of `line` that is an address, a network or a range.
+
+    If no cell is one, tries the line's words. `prefix_column` is the index of a column with the prefix length of the
+    cell before it, if any. Raises ValueError for a malformed CSV row.
+    """
     cells = _cells(line)
     if prefix_column and prefix_column < len(cells) and cells[prefix_column].lstrip("/").isdecimal():
         cells[prefix_column - 1] += "/" + cells[prefix_column].lstrip("/")
@@ -215,7 +219,10 @@ def _range_networks(first: str, last: str) -> list[str]:
 
 
 def _is_range(values: Sequence[list[str]], names: str) -> bool:
-    """Return whether two addresses are the ends of a range: by their columns' names, or because they are round."""
+    """Return whether the first two of `values`, each a cell's networks, are the two ends of a range.
+
+    They are if the column `names` say so (such as "start end"), or if they are round, such as x.0 and x.255.
+    """
     if len(values) < 2:
         return False
     first, last = values[0][0], values[1][0]
@@ -224,7 +231,11 @@ def _is_range(values: Sequence[list[str]], names: str) -> bool:
 
 
 def _join_cells(values: Sequence[list[str]], is_range: bool) -> list[str]:
-    """Return the networks that the address cells of one line or record stand for. Raises ValueError."""
+    """Return the networks that the address cells `values` of one line or record stand for together.
+
+    The cells may be all equal, an address and a netmask, or with `is_range` a first and a last address. Raises
+    ValueError otherwise.
+    """
     if all(networks == values[0] for networks in values):
         return values[0]
     first, second = values[0][0], values[1][0]
@@ -269,7 +280,11 @@ def _read_json(text: str, path: Path) -> NetworkList:
 
 
 def _record_networks(cells: dict[str, tuple[str, list[str]]]) -> list[str]:
-    """Return the networks of one JSON object, which may have an entry for each IP version. Raises ValueError."""
+    """Return the networks of one JSON object, which may have an entry for each IP version.
+
+    `cells` has, by key, the text and the networks parsed from it. Raises ValueError if a text is no network, or several
+    are no range.
+    """
     if not all(networks for _, networks in cells.values()):
         raise ValueError("is no IP address or network")
     entries = []
@@ -284,7 +299,7 @@ def _record_networks(cells: dict[str, tuple[str, list[str]]]) -> list[str]:
 
 
 def _json_documents(text: str, path: Path) -> Iterator[object]:
-    """Yield the one document of a JSON file, or each of a file of JSON lines."""
+    """Yield the one document of the JSON `text`, or each of JSON lines. Raises ConfigError about the file `path`."""
     decoder = json.JSONDecoder()
     position = 0
     while (spaces := _SPACE.match(text, position)) and spaces.end() < len(text):

@@ -432,9 +432,7 @@ class ModuleConfig:
         return node in self.pair.nodes if self.pair else self.priority_of(node) > 0
 
     def on_node(self, node: str) -> ModuleConfig:
-        """Return a copy of this module without the checks, hooks and routes that are only for other
-        nodes than `node`.
-        """
+        """Return a copy of this module with only the checks, hooks and routes that apply on `node`."""
         checks = tuple(check for check in self.checks if node in check.nodes or not check.nodes)
         hooks = tuple(hook for hook in self.hooks if node in hook.nodes or not hook.nodes)
         routes = tuple(route for route in self.routes if node in route.nodes or not route.nodes)
@@ -454,9 +452,7 @@ class ModuleConfig:
 
     @property
     def units(self) -> tuple[str, ...]:
-        """The module's systemd units: its services, and those that a SafeKit package's scripts start and its checks
-        name.
-        """
+        """The module's systemd units: its services, and those that a SafeKit package's `<proc>` checks watch."""
         watched = (
             check.target
             for check in self.checks
@@ -475,9 +471,7 @@ class ModuleConfig:
 
     @property
     def has_group(self) -> bool:
-        """Whether the module needs a group in the view: to say who serves its clients, or where its single instance
-        runs.
-        """
+        """Whether the module needs a group in the view, to say who serves its clients or runs its single instance."""
         return bool(self.rules or self.proxied_ports) or self.mode is ModuleMode.LIGHT
 
     @property

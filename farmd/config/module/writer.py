@@ -109,9 +109,7 @@ def with_macro_services(module: ModuleConfig) -> ModuleConfig:
 
 
 def lost_in_toml(module: ModuleConfig) -> Iterator[str]:
-    """Yield a sentence for each behaviour of the SafeKit `module` that changes when it is converted
-    to a module.toml.
-    """
+    """Yield a sentence for each behaviour of the SafeKit `module` that changes if it becomes a module.toml."""
     for check in module.checks:
         if check.goes_on:
             yield f"{check.target} is called once for each check: it must exit with status 0 if everything is fine"
@@ -124,7 +122,9 @@ def lost_in_toml(module: ModuleConfig) -> Iterator[str]:
 
 
 def _top_lines(module: ModuleConfig) -> list[str]:
-    """Return the lines of the keys at the top of the file, followed by those whose values are tables of names."""
+    """Return the lines of module.toml for the top-level keys of `module`, then its key tables such
+    as `[environment]`.
+    """
     keys: dict[str, Any] = {}
     for part in filter(None, (module, module.guard, module.pair)):
         keys |= written_keys(ModuleFile, part)
@@ -150,7 +150,7 @@ def _table_lines(header: str, *parts: Mapping[str, object]) -> list[str]:
 
 
 def _multiline(text: str) -> str:
-    """Return `text` as a TOML string that keeps its lines, unless it holds what would end such a string."""
+    """Return `text` as a multi-line TOML string; as a one-line string if it has one line, or cannot be written so."""
     plain = "\n" in text and "'''" not in text and text.replace("\n", "").replace("\t", "").isprintable()
     return f"'''\n{text}\n'''" if plain else inline(text)
 
@@ -169,7 +169,10 @@ def _distinct_rules(module: ModuleConfig) -> Iterator[tuple[ModuleRule, object]]
 
 
 def _check_defaults(check: ModuleCheck, *, is_floating: bool) -> dict[str, object]:
-    """Return the attributes that the reader would derive for `check` if its table left their keys out."""
+    """Return the attributes that the reader would derive for `check` if its table left their keys out.
+
+    `is_floating` says that the module has floating VIPs and no application, so that its checks run before the start.
+    """
     usual = usual_check(check.kind, check.target, check.interval_s, check.phase)
     implied_phase = CheckPhase.BEFORE if is_floating or check.weight or check.elects else None
     unstated = usual_check(check.kind, check.target, None, implied_phase)

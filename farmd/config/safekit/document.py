@@ -80,8 +80,9 @@ class SafeElement:
 
 
 def parse_xml(text: str) -> SafeElement:
-    """Parse the XML `text`, and return its root element. Raises XmlError, also if it is too large
-    or defines entities.
+    """Parse the XML `text`, and return its root element.
+
+    Raises XmlError if it is malformed, too large, or defines entities.
     """
     if len(text) > MAX_BYTES:
         raise XmlError(1, 1, f"the file has more than {MAX_BYTES // 1024} KiB", "Check that this is a userconfig.xml.")
@@ -152,9 +153,10 @@ class _TreeReader:
 
 
 def fill_macros(root: SafeElement, given: Mapping[str, str], environment: Mapping[str, str]) -> dict[str, str]:
-    """Replace each `%NAME%` in the tree `root`, and return the macros with their values.
+    """Replace each `%NAME%` in the tree `root` in place, and return the macros with their values.
 
-    The values in `given` override the file's, and those override `environment`. Raises XmlError for an undefined macro.
+    The values in `given` override the file's, and those override `environment`. A given VIP, directory or port that the
+    file has no element for adds that element. Raises XmlError for an undefined macro, also in `given`.
     """
     lacking = _macros_for_missing_elements(root)
     _add_missing_elements(root, [name for name in lacking if given.get(name)])
@@ -281,7 +283,7 @@ class _MacroFiller:
 
 
 def render_xml(element: SafeElement, depth: int = 0) -> str:
-    """Serialize the tree `element` as indented XML, which a module's scripts find as `safeconf.xml`."""
+    """Serialize the tree `element` as XML, indented by `depth` levels. A module's scripts find it as `safeconf.xml`."""
     attributes = "".join(f" {name}={quoteattr(value)}" for name, value in element.attributes.items())
     indent = "  " * depth
     inner = "".join(render_xml(child, depth + 1) for child in element.children)

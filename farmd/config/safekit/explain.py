@@ -24,8 +24,7 @@ class Explained:
 
 
 def explain(package: Path) -> tuple[list[Explained], dict[str, str]]:
-    """Explain each element and attribute of the unpacked `package`, and also return its settable macros with their
-    values.
+    """Return the effect of each element and attribute of the unpacked `package`, and its settable macros with values.
 
     Both are empty for a file that is not XML, which the reader reports with its place.
     """

@@ -153,8 +153,9 @@ def parse_settings(settings: list[str]) -> dict[str, str]:
 
 
 def _check_entries(package: Path, entries: list[zipfile.ZipInfo]) -> None:
-    """Raise ConfigError if the zip has too many `entries`, or one is a link, encrypted or in an unsupported
-    compression.
+    """Raise ConfigError if the zip `package` has too many `entries`, or one that must not be unpacked.
+
+    That is a link, an encrypted file, or one in an unsupported compression.
     """
     if len(entries) > _MOST_FILES:
         raise _package_error(package, f"it has {len(entries)} files, more than {_MOST_FILES}")

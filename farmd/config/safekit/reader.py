@@ -125,9 +125,7 @@ _T = TypeVar("_T")
 
 
 class _UserconfigReader:
-    """Converts an XML tree with valid tags and attributes to a module. It collects errors, so that
-    one run shows all.
-    """
+    """Converts an XML tree with valid tags and attributes to a module. Collects errors, so that one run shows all."""
 
     def __init__(self, tree: SafeElement, folder: Path, validation_errors: list[XmlError]) -> None:
         """Find the tree's only `<service>`, or raise XmlError. Further errors are appended to `validation_errors`."""
@@ -142,9 +140,7 @@ class _UserconfigReader:
         self._mode = self._choice_attribute(self._service, "mode", {mode.value: mode for mode in ModuleMode}, "")
 
     def module(self) -> ModuleConfig:
-        """Build the module from the `<service>`. Invalid values are recorded as errors, and
-        replaced by placeholders.
-        """
+        """Build the module from the `<service>`. An invalid value is recorded as an error, and gets a placeholder."""
         service, mode = self._service, self._mode
         user, failover = service.first("user"), service.first("failover")
         vips = tuple(dict.fromkeys(self._vips()))
@@ -317,8 +313,9 @@ class _UserconfigReader:
         return at_port(str(address), port)
 
     def _phase(self, element: SafeElement, name: str, usual: str) -> CheckPhase | None:
-        """Return the check's phase from the attribute `name`, by default `usual`; None if it never
-        runs in this mode.
+        """Return when the check `element` runs, by its attribute `name`, whose default is `usual`.
+
+        Returns None if the check never runs in this module's mode.
         """
         word = element.attributes.get(name, usual)
         if word in _NEVER.get(self._mode, ()):
@@ -326,7 +323,7 @@ class _UserconfigReader:
         return CheckPhase.BEFORE if word == "pre" else CheckPhase.RUNNING
 
     def _action(self, element: SafeElement, usual: str, phase: CheckPhase) -> ModuleAction:
-        """Return the `action` of the check `element`, by default `usual`. Record an error if it
+        """Return the `action` of the check `element`, by default `usual`; record an error if it
         does not fit `phase`.
         """
         action = self._choice_attribute(element, "action", _ACTIONS, usual, _HANDLER)
@@ -385,15 +382,19 @@ class _UserconfigReader:
         return known[plain]
 
     def _is_on(self, element: SafeElement, name: str, *, default: bool) -> bool:
-        """Return the attribute `name` of `element` as a boolean: on, yes, off or no."""
+        """Return the attribute `name` of `element` (on, yes, off or no) as a boolean; `default` if it is missing.
+
+        Records an error for any other word.
+        """
         words = {"on": True, "yes": True, "off": False, "no": False}
         return self._choice_attribute(element, name, words, "on" if default else "off")
 
     def _integer_attribute(
         self, element: SafeElement, name: str, usual: int, low: int, high: int, step: str = "Correct it."
     ) -> int:
-        """Return the attribute `name`, by default `usual`, as an integer. Outside `low` to `high`, record an error;
-        return `low`.
+        """Return the attribute `name` of `element` as an integer; `usual` if it is missing.
+
+        Unless it is a number from `low` to `high`, records an error with the next step `step`, and returns `low`.
         """
         if self._is_empty(element, name):
             return low
