@@ -49,6 +49,9 @@ class BindMounts:
     """The bind mounts of one tree. A directory in image mode has none."""
 
     def __init__(self, mount_point: Path, places: tuple[tuple[str, Path], ...]) -> None:
+        """Prepare the binds of the tree at `mount_point`. `places` pairs each name in the tree with its path for
+        programs.
+        """
         self._sources = {path: mount_point / name for name, path in places}
 
     def mount(self) -> None:
@@ -232,7 +235,10 @@ def _copy_hidden_mount(source: Path, count: int) -> int:
 
 
 def mount_tmpfs(name: str, directory: Path, files: Mapping[Path, str]) -> None:
-    """Mount a tmpfs with `files` (path: text). It is read-only, and so are its bind mounts. Raises OSError."""
+    """Mount at `directory` a small tmpfs with the source `name` and the `files`, texts by relative path.
+
+    It is read-only, and so are its bind mounts. Raises OSError.
+    """
     flags = _NOSUID | _NODEV | _NOEXEC
     _mount(name, directory, "tmpfs", flags, "size=64k,mode=0555")
     _mount(None, directory, None, _PRIVATE)

@@ -59,7 +59,10 @@ def is_scratch(path: Path) -> bool:
 
 
 def mount_scratch(folder: Path, path: Path) -> None:
-    """Put an empty scratch directory over the guard mount at `path`. Raises OSError."""
+    """Mount an empty, writable tmpfs over the guard mount at `path`. Raises OSError.
+
+    The mount is staged in the mirror's state `folder`.
+    """
     staged = folder / "scratch"
     staged.mkdir(mode=0o700, exist_ok=True)
     libc.call("mount", GUARD_MOUNT.encode(), os.fsencode(staged), b"tmpfs", _NOSUID_NODEV, b"mode=0755")

@@ -50,9 +50,11 @@ _SPARE = 1.05
 
 
 def pack(backing: Path, size_bytes: int, folder: Path) -> None:
-    """Move all files of `backing` into a new sparse image there. If an image exists already, it is kept.
+    """Move all files of the directory `backing` into a new sparse ext4 image of `size_bytes` in that directory.
 
-    `folder` is the mirror's. Nobody may write to `backing` meanwhile. Raises FarmError; a later call goes on safely.
+    If an image exists already, it is kept, and only the copies that an interrupted call has left are deleted. `folder`
+    is the mirror's state folder, which holds the marker file. Nobody may write to `backing` meanwhile. Raises
+    FarmError; a later call goes on safely.
     """
     try:
         if os.path.lexists(backing / IMAGE_FILE):
@@ -73,8 +75,10 @@ def pack(backing: Path, size_bytes: int, folder: Path) -> None:
 
 
 def unpack(backing: Path, folder: Path) -> None:
-    """Replace the image in `backing`, if there is one, by its files. Raises FarmError or OSError;
-    the image then stays.
+    """Copy the files out of the image in the directory `backing`, if there is one, and then delete the image.
+
+    `folder` is the mirror's state folder, which holds the marker file. Raises FarmError or OSError; the image then
+    stays.
     """
     if not os.path.lexists(backing / IMAGE_FILE):
         return
@@ -109,7 +113,7 @@ def refuse_half_removed(folder: Path) -> None:
 
 
 def _fill(file: int, size_bytes: int, backing: Path) -> None:
-    """Make an ext4 in the empty `file`, with all that is in `backing`. Durable on return."""
+    """Make an ext4 of `size_bytes` in the empty open `file`, and copy all of `backing` into it. Durable on return."""
     os.ftruncate(file, size_bytes)
     # Initialise now: otherwise the mounted ext4 would write zeros later, and all of them would go to the peer.
     # It costs little now, because a sparse file already reads as zeros.
@@ -127,7 +131,11 @@ def _fill(file: int, size_bytes: int, backing: Path) -> None:
 
 
 def _remove_copies(backing: Path, folder: Path) -> None:
-    """Delete the files beside the image, except lost+found. Raises Refused if there are some, but no marker file."""
+    """Delete everything in the directory `backing` except the image and lost+found.
+
+    Raises Refused, and deletes nothing, if there are such files but the mirror's `folder` has no marker file that says
+    that they are copies.
+    """
     others = sorted(path for path in backing.iterdir() if path.name != IMAGE_FILE and not _is_fsck_folder(path))
     if others and not any((folder / marker).exists() for marker in (PACKING, UNPACKING)):
         raise FILES_BESIDE_IMAGE.error(file=IMAGE_FILE, other=others[0].name)

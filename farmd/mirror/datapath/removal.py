@@ -34,9 +34,10 @@ KEEPS_IMAGE = "keeps-image: "
 
 
 def remove(folder: Path) -> bool:
-    """Unmount everything of the mirror, then delete `folder`. Returns False if its files are still in an image.
+    """Remove the stopped mirror in `folder` from this node, and leave its directories as ordinary ones.
 
-    Raises FarmError or OSError.
+    This rolls back an unfinished resync, unpacks an image, removes all mounts, and deletes `folder`. Returns False if
+    the files are still in the image because unpacking has failed, and else True. Raises FarmError or OSError.
     """
     config, has_files = load(folder), True
     with scoped(lock(folder / "lock")):

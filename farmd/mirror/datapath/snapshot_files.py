@@ -57,7 +57,11 @@ class SnapshotFiles:
         return self.record.exists() and not (self._folder / SNAPSHOT_SUM).exists()
 
     def make(self, record: MirrorRecord, at_s: int) -> None:
-        """Begin empty logs for the replica as it is now, which `record` describes. Durable on return."""
+        """Begin a snapshot of the replica as it is now: create an empty undo log beside each directory, and save
+        `record`.
+
+        `record` is the mirror record that describes this state, and `at_s` its Unix time. Durable on return.
+        """
         for directory, place in zip(self._directories, self.places, strict=True):
             with private_folder(place) as private, _opened(backing(self._folder, directory)) as replica:
                 (private / FILES).mkdir(mode=0o700)
@@ -82,7 +86,7 @@ class SnapshotFiles:
             yield undo_logs
 
     def check(self) -> tuple[int | None, int]:
-        """Check the snapshot for damage that is cheap to find. Return its time and the size of its logs in bytes.
+        """Check the snapshot for damage that is cheap to find. Return its Unix time and the size of its logs in bytes.
 
         A snapshot of release f4aa1ade gives (None, 0).
         """

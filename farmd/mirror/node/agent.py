@@ -141,7 +141,10 @@ class Agent:
         self.core = MirrorCore(settings, files.record.record, lambda: random.SystemRandom().randrange(1, 1 << 64))
 
     def prepare(self) -> None:
-        """Listen on the mirror's port, and see whether the activity log is usable. Raises FarmError, OSError."""
+        """Listen on the mirror's port, and recover the activity log's journal, noting whether it is usable.
+
+        Raises FarmError or OSError.
+        """
         self.peer.listen()
         self._is_log_usable = self.journal.recover(is_new=self.files.record.record is None)
 
@@ -285,7 +288,11 @@ class Agent:
     # ---- what commands do: the record ----
 
     async def _recover(self) -> None:
-        """Sync the replica at the agent's start, and tell the state machine whether the activity log can be trusted."""
+        """Sync the replica at the agent's start, and tell the state machine what is known about it.
+
+        That is whether the activity log can be trusted, and whether the disk has failed, a verify has found
+        differences, programs have written past the mirror, or an interrupted resync has left the replica unchanged.
+        """
         await asyncio.to_thread(absence.flag_writes_since_stop, self.config, self.folder)
         if self.journal.bypassed:  # Before the core writes a record.
             self.own_files.note_stray_writes(self.files.record.written_ns)
@@ -326,7 +333,11 @@ class Agent:
     # ---- the replica ----
 
     async def _mount(self) -> None:
-        """Mount the mirror as primary. If that fails, report a local failure to the state machine."""
+        """Mount the mirror as primary. If that fails, report a local failure to the state machine.
+
+        On success, the notes about writes past the mirror are cleared, and a sync of data received as secondary is
+        started if one is due.
+        """
         self._mount_error, must_sync = None, self.journal.has_unsynced_data
         try:
             await self.primary.mount()
@@ -341,9 +352,10 @@ class Agent:
             self._tasks.start(self._sync_received())
 
     async def _start_receiving(self, command: do.StartReceiving) -> None:
-        """Prepare the replica for a resync: make its snapshot, and set this node's own files aside.
+        """Prepare the replica for a resync: make its snapshot, and set aside files that this node had of its own.
 
-        If that takes long, the resync is refused: the primary waits twice `peer_timeout_s`, and then tries again.
+        The secondary accepts the resync only if both are done. If they take long, the resync is refused: the primary
+        waits twice `peer_timeout_s`, and then tries again.
         """
         has_snapshot = await self.snapshot.make(command.before, self._stale_since_s(command.before))
         self.secondary.why_not_receiving = await self.own_files.set_aside(self.config.peer_timeout_s)
@@ -372,8 +384,11 @@ class Agent:
                 self.publish_event(do.PublishEvent(MirrorEventType.CUT_OFF, text, {}))
 
     async def _watch_directories(self) -> None:
-        """Check the mounts every second: repair the guard mounts on a standby, and report a failed
-        mount on a primary.
+        """Check the mirror's mounts every second, until cancelled.
+
+        On a primary, a shut-down disk or a read-only remount is reported to the state machine. On any other node,
+        unless a package update runs, leftover scratch directories are removed, and guard mounts that were made writable
+        are renewed.
         """
         while True:
             await asyncio.sleep(_WATCH_S)
@@ -421,7 +436,12 @@ class Agent:
         return None
 
     async def restore_snapshot(self) -> None:
-        """Restore a half-synced copy from its snapshot. Raises FarmError."""
+        """Roll a half-synced replica back to its snapshot, and tell the state machine that it is intact. Raises
+        FarmError.
+
+        This first waits up to `peer_timeout_s` for receiving to stop, and makes the next resync compare everything.
+        Nothing is restored if the replica is still receiving then, or is consistent.
+        """
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self.config.peer_timeout_s):
                 await self._is_not_receiving.wait()
@@ -472,7 +492,11 @@ class Agent:
     # ---- requests, and events for farmd ----
 
     async def submit(self, request: MirrorRequest, timeout_s: float) -> None:
-        """Have the core carry out `request`. Raises its refusal, or TimedOut. A timeout does not cancel the request."""
+        """Pass `request` to the state machine, and wait up to `timeout_s` until it is done.
+
+        Raises its refusal, or TimedOut; a timeout does not cancel the request. If only this node's own files keep a
+        resync from beginning, a `GiveUp` just releases those, without the state machine.
+        """
         if isinstance(request, GiveUp) and self.own_files.finding:  # Only these files keep the resync from beginning.
             self.own_files.forget()
             return
@@ -506,7 +530,10 @@ class Agent:
             answer.set_result(None)
 
     def publish_event(self, command: do.PublishEvent) -> None:
-        """Write an event into the system's log, and give it to farmd."""
+        """Publish the event in `command`: log it, keep it in `events`, and give it to farmd.
+
+        Events about this node's role also set or clear `stepped_down` and `failure`, which the status shows.
+        """
         data = {name: str(value) for name, value in command.data.items()}
         event = {"at": utc_text(), "type": command.kind.value, "text": command.text, "data": data}
         self.events.append(event)

@@ -45,7 +45,11 @@ class Arbiter(Protocol):
     """
 
     async def claim(self, claim: Claim, requested: bool) -> RegisterAnswer:
-        """Ask the arbiter to grant `claim`, and return its answer. For `requested`, see `decide_by_operator`."""
+        """Ask the arbiter to grant `claim`, and return its answer.
+
+        `requested` says that the claim comes from a request to promote. Only the arbiter `operator` heeds that: see
+        `decide_by_operator`.
+        """
 
     async def read(self) -> Register:
         """Return what the register holds."""
@@ -66,7 +70,10 @@ class OperatorArbiter:
             self._write(self._read())
 
     async def claim(self, claim: Claim, requested: bool) -> RegisterAnswer:
-        """Decide on `claim` by the rules of `decide_by_operator`, and write the local register if it is granted."""
+        """Decide on `claim` by the rules of `decide_by_operator`, and write the local register if it is granted.
+
+        `requested` says that the claim comes from a request to promote.
+        """
         answer = decide_by_operator(self._read(), claim, self._me, requested=requested)
         if answer.granted:
             self._write(answer.register)
@@ -120,7 +127,10 @@ class StoreArbiter:
         """The store's last known value. With it a claim needs one request instead of two."""
 
     async def claim(self, claim: Claim, requested: bool) -> RegisterAnswer:
-        """Decide on `claim` against the shared register, and store the result by compare-and-swap."""
+        """Decide on `claim` against the shared register, store the result by compare-and-swap, and return the answer.
+
+        `requested` is ignored.
+        """
         return await asyncio.to_thread(self._claim, claim)
 
     async def read(self) -> Register:
@@ -171,7 +181,11 @@ class StoreArbiter:
 
 
 def make(config: MirrorConfig, folder: Path, keys: Keys | None) -> Arbiter:
-    """Return the arbiter that the configuration names."""
+    """Return a client for the arbiter that `config.arbiter` names: voters, a witness, a file, a store or `operator`.
+
+    `keys` are the TLS keys for voters and witnesses. The arbiter `operator` keeps its register in the mirror's
+    `folder`.
+    """
     mirror, me = bytes.fromhex(config.mirror), NodeId(config.node)
     kind, _, where = config.arbiter.partition(":")
     if kind in ("witness", "voters") and keys is not None:

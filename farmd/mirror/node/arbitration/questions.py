@@ -35,10 +35,13 @@ class ArbiterQuestions:
         agent.peer.handlers |= TakesOver.handled_by(self._delay_claim)
 
     async def ask(self, question: ClaimRegister | ReadRegister) -> Finding | None:
-        """Ask the arbiter, and post its answer. Returns the failure if none comes; the core then repeats its question.
+        """Put `question` to the arbiter, and post the answer to the state machine. Return a finding if no answer comes.
 
-        If the agent has changed its arbiter meanwhile, the answer is dropped. Otherwise: 1. the new arbiter lets the
-        peer be primary; 2. the old arbiter's late answer lets this node be primary, too.
+        The state machine then repeats its question. The result is None after an answer, and also if the same question
+        is already under way.
+
+        If the agent has changed its arbiter meanwhile, the answer is dropped, and the result is None. Otherwise: 1. the
+        new arbiter lets the peer be primary; 2. the old arbiter's late answer lets this node be primary, too.
         """
         agent, arbiter = self._agent, self._agent.arbiter
         if (arbiter, question) in self._under_way:
@@ -80,7 +83,10 @@ class ArbiterQuestions:
     async def _answer_to(
         self, question: ClaimRegister | ReadRegister, arbiter: Arbiter
     ) -> ClaimAnswered | RegisterRead:
-        """Send a claim or a read to `arbiter`, and return its answer as an event for the state machine."""
+        """Send a claim or a read to `arbiter`, and return its answer as an event for the state machine.
+
+        A claim to go on alone first waits for the end of the delay that the peer's announced takeover has begun.
+        """
         if isinstance(question, ReadRegister):
             return RegisterRead(await arbiter.read())
         if question.claim.reason is ClaimReason.ALONE:
