@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-import time
+import itertools
 from collections.abc import Iterator
 
 import pytest
@@ -32,6 +32,7 @@ RULES_OF_SESSIONS = tuple(
     Rule(number, f"udp{number}", farms.VIP4 if version == 4 else farms.VIP6, Protocol.UDP, port, Affinity.CLIENT_IP, 0)
     for (port, version), number in RULE.items()
 )
+FIRST_PORTS = itertools.count(20000, 10)
 
 
 @pytest.fixture(autouse=True)
@@ -43,8 +44,8 @@ def rules(rig: Rig) -> Iterator[None]:
 
 @pytest.fixture
 def port() -> int:
-    """A client's port that no other test has had."""
-    return 20000 + time.monotonic_ns() // 1000 % 40000
+    """The first of ten client ports that no other test has had. The filter remembers sessions from test to test."""
+    return next(FIRST_PORTS)
 
 
 def datagram(version: int, cport: int, vport: int, payload: bytes) -> bytes:
