@@ -29,8 +29,8 @@ from farmd.modules.turns import RestartTurns, Turn
 
 _POLL_S = 0.5
 _CONNECT_S = 0.5
-_RECOVERY_S = 3.0
-"""After its last slow request, an application has this long to pass its checks again."""
+_RECOVERY_S = 10.0
+"""After its last slow request, an application has this long to work off its queue and to pass its checks again."""
 _TOKEN_WEIGHT = MAX_WEIGHT // 100
 """The most that a limit of 1 % leaves of a weight."""
 
@@ -154,10 +154,9 @@ class AllNodes(Placement, Controller):
             return
         loop = asyncio.get_running_loop()
         self._silent_since_s = min(self._silent_since_s, loop.time())
-        if supervisor.awaits_turn:
-            limit_s = await self._proxies.busy_limit_s(self._group, (await self._engine.report()).heard)
-            if loop.time() < self._silent_since_s + limit_s:
-                self._spared_until_s = loop.time() + _RECOVERY_S
+        # Also before a restart is due: the check that makes it due may time out just after the last request has ended.
+        if limit_s := await self._proxies.busy_limit_s(self._group, (await self._engine.report()).heard):
+            self._spared_until_s = min(loop.time() + _RECOVERY_S, self._silent_since_s + limit_s)
 
     def _recheck(self, now: Snapshot) -> None:
         """Run the checks at once when the module fails or recovers on a peer.

@@ -373,19 +373,22 @@ class NodeProxies(Controller):
     async def busy_limit_s(self, group: int, heard: Collection[NodeId]) -> float:
         """Return the proxies' timeout in seconds if one waits for this node's application in `group`; else 0.
 
-        The proxies of the nodes `heard` are asked. Also returns 0 if a service on this node is stalled.
+                The proxies of the nodes `heard` are asked. A node that gives no answer may have such requests.
+ Also returns 0 if a service on this node is stalled.
         """
         proxies = {name: proxy for name, proxy in self._proxies.items() if proxy.group == group}
         if not proxies or (await self._stalls())["groups"]:
             return 0.0
         answers = await self._nodes.call_all("GET", "/v1/proxies", within_s=_PEERS_S, only=heard)
-        limit_s = 0.0
+        waiting: set[str] = set()
         for answer in answers.values():
-            for data in () if isinstance(answer, FarmError) else answer.data["proxies"]:
-                is_waiting = any(node["node"] == self._me and node["waiting"] for node in data["nodes"])
-                if is_waiting and data["module"] in proxies:
-                    limit_s = max(limit_s, proxies[data["module"]].site.settings.timeout_s)
-        return limit_s
+            if isinstance(answer, FarmError):
+                waiting.update(proxies)
+                continue
+            for data in answer.data["proxies"]:
+                if any(node["node"] == self._me and node["waiting"] for node in data["nodes"]):
+                    waiting.add(data["module"])
+        return max((proxies[name].site.settings.timeout_s for name in waiting & proxies.keys()), default=0.0)
 
     def statuses(self) -> tuple[Counter[str], Counter[str]]:
         """Return (requests, errors) that the clients of each proxy have seen so far, each by the

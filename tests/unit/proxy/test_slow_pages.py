@@ -3,10 +3,15 @@
 
 import asyncio
 import subprocess
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
+from farmd.base.errors import FarmError
+from farmd.host import stalls
 from farmd.lab.pool import new_certificate
+from tests.unit import farms
 from tests.unit.proxy.rig import PORT, TLS_PORT, VIP, proxy_rig
 from tests.unit.waiting import until
 
@@ -21,6 +26,18 @@ async def test_a_busy_node_gets_no_new_requests_and_keeps_those_that_it_has():
         rig.applications["node1"].runs.set()
         assert [reply.node for reply in await asyncio.gather(*reports)] == ["node1"] * 2
         assert rig.seen("GET", "/report") == {"node1": 2}
+
+
+async def test_a_proxy_that_cannot_be_asked_may_have_requests_at_this_node(monkeypatch):
+    monkeypatch.setattr(stalls, "stalled_groups", lambda _: [])
+    async with proxy_rig() as rig, rig.farmd():
+        proxy = rig.proxies._proxies["proxy"]
+        answers = {"node1": SimpleNamespace(data=await rig.proxies._list())}
+        rig.call_all = AsyncMock(return_value=answers)
+        assert await rig.proxies.busy_limit_s(proxy.group, farms.NODES) == 0
+
+        answers["node2"] = FarmError("node2", "it does not answer", "Wait")
+        assert await rig.proxies.busy_limit_s(proxy.group, farms.NODES) == proxy.site.settings.timeout_s
 
 
 async def test_nothing_is_retried_after_a_timeout_of_the_proxy_or_of_the_web_server():
