@@ -36,6 +36,10 @@ class RegisterMonitor(Controller):
     def __init__(
         self, config: FarmConfig, keys: Path, report: Callable[[], Awaitable[EngineReport]], emit: EmitEvent
     ) -> None:
+        """Prepare TLS connections to the voters, with the keys below the folder `keys`.
+
+        `report` fetches the engine's report, which says which voters are alive.
+        """
         super().__init__(emit)
         self._me, self._report = config.me.name, report
         pairs = {module.name: module.pair.nodes for module in config.modules if module.pair}

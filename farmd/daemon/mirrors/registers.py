@@ -48,6 +48,7 @@ class Registers(Controller):
     tolerates = ()
 
     def __init__(self, config: FarmConfig, keys: Path, launcher: Launcher, emit: EmitEvent) -> None:
+        """Prepare the process that serves the mirrors' primary records (registers), with the keys below `keys`."""
         super().__init__(emit)
         self._me = config.me.id
         self._address = str(config.me.addresses[0])
@@ -84,7 +85,10 @@ class Registers(Controller):
                 self._filling.cancel()
 
     async def step(self) -> StepResult:
-        """Start the register process if it does not listen, and see whether this disk needs a copy."""
+        """Start the process that serves the registers if it does not listen; a failed start becomes a finding.
+
+        Also begin a background task that copies the registers to this node if its disk is new.
+        """
         if self._filling is None or self._filling.done():  # This server may have become a voter since.
             self._filling = asyncio.create_task(self._catch_up(), name="registers of a new disk")
         if not await self._listens():
@@ -110,7 +114,12 @@ class Registers(Controller):
         return ControllerStatus(findings=findings)
 
     async def before_voter_set(self, old: str | None, new: str) -> bool:
-        """Copy the registers before the voter set `old` is replaced by `new`. Return False if that must still wait."""
+        """Copy the mirrors' registers to the new voters before the voter set `old` is replaced by `new`.
+
+        Both are serialized voter sets. Return whether the change may go ahead: after a copy, if none is needed, or if
+        it failed but old and new majorities overlap. `old` is None if this disk has no voter set; a former voter's disk
+        is then marked as having lost its registers.
+        """
         voter_set = read_voter_set(new)
         if old is None:
             is_first = voter_set.since == NO_BALLOT and all(len(voters) == 1 for voters in voter_set.lists)
@@ -133,9 +142,10 @@ class Registers(Controller):
         return do_overlap and await asyncio.to_thread(self._record_uncopied, old)
 
     def _record_uncopied(self, old: str) -> bool:
-        """Record that the voter set `old` is replaced without a copy of its registers.
+        """Record on the disk that the serialized voter set `old` is replaced without a copy of its registers.
 
-        Returns False if an earlier set was too, because such changes add up, or if the disk refuses.
+        Return True if that is recorded. Return False if an earlier set was replaced so too, because such changes add
+        up, or if the disk refuses.
         """
         with suppress(OSError):
             if not self._uncopied.exists():
@@ -157,7 +167,10 @@ class Registers(Controller):
                     self._emit("registers.filled", "this node has copied the registers of all mirrors to its new disk")
 
     async def _try_copy(self, copy: CopyRegisters) -> bool:
-        """Carry out `copy` among the voters, and return whether it succeeded. A failure becomes a finding."""
+        """Carry out `copy`, a copy of the mirrors' registers among the voters, and return whether it succeeded.
+
+        A failure stays in the status as a finding until a copy succeeds.
+        """
         try:
             saved_places = json.loads((self._folder / "places").read_text())
             places = {NodeId(int(number)): parse_host_port(place) for number, place in saved_places.items()}
@@ -179,7 +192,10 @@ class Registers(Controller):
         self._open[finding.kind] = finding
 
     def _write_places(self) -> bool:
-        """Write the addresses of all voters, former ones included. Returns whether the process must be restarted."""
+        """Write the files with the addresses of all voters, former ones included, and this node's listening address.
+
+        Return whether that address is new, so that the register service must be restarted.
+        """
         self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         places_file, place = self._folder / "places", self._folder / PLACE
         before = json.loads(places_file.read_text()) if places_file.exists() else {}
@@ -196,7 +212,9 @@ def _majorities_overlap(voters: Voters, other: Voters) -> bool:
 
 
 def prepare_mirror_keys(config: FarmConfig, ring: KeyRing) -> Path:
-    """Return the folder with the mirrors' keys, after deriving them from the cluster's key `ring`. Raises OSError.
+    """Derive the mirrors' keys from the cluster's key `ring` into a folder, and return that folder. Raises OSError.
+
+    Nothing is written if `config` has no mirror module.
 
     They are not made from the bucket hash's key: that key never changes, so a removed server still knows it.
     """

@@ -62,9 +62,10 @@ class ServerNames:
 
 
 def with_stopped_module(status: AgentStatus) -> AgentStatus:
-    """Return a mirror's `status` without the advice to promote, for a module that is stopped on both nodes.
+    """Return a mirror's `status` adjusted for a module that is stopped on both nodes.
 
-    A promotion would start nothing.
+    If the status advises a plain promotion, which would start nothing, its `why` says instead that the module is
+    stopped. Any other status is returned unchanged.
     """
     if status.get("promotion_advice") == PromotionAdvice.PLAIN:
         return {**status, "why": STOPPED_ON_BOTH, "is_module_stopped": True}
@@ -110,7 +111,11 @@ def path_findings(status: AgentStatus) -> Iterator[Finding]:
 
 
 def mirror_finding(status: AgentStatus, *, has_module: bool = False) -> Finding | None:
-    """Return the gravest problem of the mirror in `status`, apart from `path_findings`; None if it has none."""
+    """Return the gravest problem of the mirror in `status`, apart from `path_findings`; None if it has none.
+
+    `has_module` says that a module runs the mirror. Then a stopped mirror is no problem, and no promotion by hand is
+    advised.
+    """
     mirror, why = status["name"], status["why"]
     if not status["wanted"]:
         return MIRROR_STOPPED(mirror=mirror) if status["role"] == "stopped" and not has_module else None

@@ -108,7 +108,7 @@ class OcfAgents(Controller):
 
     @property
     def have_passed(self) -> bool:
-        """Whether the last probe of each agent on this standby was good."""
+        """Whether this node is the module's standby, and the last probe of each OCF agent on it was good."""
         passed = [check for check in self._seen.values() if check["state"] == ResourceState.UP]
         return self._duty is _Duty.STANDBY and len(passed) == len(self._module.agents)
 
@@ -119,13 +119,17 @@ class OcfAgents(Controller):
         )
 
     def after_run(self) -> None:
-        """Cancel the agent call that is under way."""
+        """Cancel the task that calls the module's OCF agents, once this controller has stopped."""
         self._duty = _Duty.NONE
         if self._work is not None:
             self._work.cancel()
 
     async def step(self) -> StepResult:
-        """Restart the agents' task if this node's duty has changed, and return the problems that the agents show."""
+        """Run the module's OCF agents as this node's role demands, and return the problems that they show.
+
+        The agents' task is restarted whenever the role (owner, standby, stopped or none) changes. The problems include
+        those of the agents on peers.
+        """
         duty = await self._current_duty()
         if self._work is not None and self._work.done():
             work, self._work = self._work, None
@@ -158,8 +162,10 @@ class OcfAgents(Controller):
         ]
 
     async def _current_duty(self) -> _Duty:
-        """Return this node's duty according to the engine's view, and record which other nodes have
-        or could take over.
+        """Return this node's role towards the module's OCF agents (owner, standby, stopped or none) by the view.
+
+        Also records whether another node has the module's clients or could take them. If the engine does not answer,
+        the present role holds until the lease ends.
         """
         try:
             report = await self._engine.glance()
@@ -202,7 +208,9 @@ class OcfAgents(Controller):
     async def _repeat(
         self, agents: Sequence[OcfAgent], visit: Callable[[OcfAgent], Awaitable[None]], slower: int
     ) -> None:
-        """Call `visit` for each of `agents` in order, and then forever at the agent's monitor interval times `slower`.
+        """Call `visit` for each of `agents` in order, then forever at the agent's monitor interval times `slower`.
+
+        While an agent fails, `slower` does not apply. An error of `visit` is recorded as the agent being down.
 
         The pauses begin short, and double: after a failure, and after a takeover, when late calls are most likely.
         """
@@ -237,8 +245,10 @@ class OcfAgents(Controller):
             self._emit_about("module.routed", f"has its VIP routed here by agent {agent.name}")
 
     async def _monitor_and_repair(self, agent: OcfAgent) -> None:
-        """Monitor the route of `agent`, and start the agent again if the route is wrong and this node is still the
-        owner.
+        """Monitor the VIP's route by the OCF `agent`, and start the agent again if the route is wrong.
+
+        No repair is made if the module is paused, or this node is no longer its owner. After `_MOST_REPAIRS` repairs in
+        a row the agent counts as down.
         """
         monitored = await self._calls.ask(agent, "monitor")
         if (
@@ -260,9 +270,11 @@ class OcfAgents(Controller):
             self._record_state(agent, ResourceState.DOWN, f"something undoes each repair: {monitored.text}")
 
     async def _probe(self, agent: OcfAgent) -> None:
-        """Monitor `agent` on a standby, and stop its resource if that runs here although it must not.
+        """Probe the OCF `agent` on a standby by its monitor action, and record whether it could take over.
 
-        The expected answer is "not running", which shows that the agent and its tools work.
+        The expected answer is "not running", which shows that the agent and its tools work. A resource that runs here
+        although it must not is stopped, and a route that this node had set is released once another node has the
+        clients.
         """
         if self._is_elsewhere:  # Otherwise the module may come back at once, and needs its route.
             await self._release_route(agent)

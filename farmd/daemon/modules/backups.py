@@ -54,9 +54,10 @@ class ModuleBackups:
         peer: str,
         emit: EmitWithCause,
     ) -> None:
-        """Load or create the backup record in `folder`, the folder of the module's mirror.
+        """Load or create the record of `module`'s backups in `folder`, the folder of its mirror.
 
-        The marker file `hold_mark` lies elsewhere, because a new mirror has no folder yet.
+        `peer` is the mirror's other node. The file `hold_mark` marks that backups are suspended until a person confirms
+        the data; it is created if the mirror is new, and lies elsewhere because a new mirror has no folder yet.
         """
         self._module = module
         self._settings = settings
@@ -98,7 +99,10 @@ class ModuleBackups:
         return self._result.exists()
 
     def due_job(self, *, at_once: bool) -> BackupJob | None:
-        """Return the backup that is due, or None. With `at_once`, ignore the pause after a failure."""
+        """Return the backup that is due, or None. With `at_once`, ignore the pause after a failure.
+
+        None also while backups wait for a person to confirm the data, and while a backup is being restored.
+        """
         record, settings, now_s = self._record, self._settings, time.time()
         if record.is_held or self._restoring.exists():
             return None
@@ -108,16 +112,20 @@ class ModuleBackups:
         return None
 
     async def allow(self) -> None:
-        """Release the held backups on both nodes, because an administrator has confirmed the mirror's data."""
+        """Let the module's backups begin on both nodes, because an administrator has confirmed a new mirror's data.
+
+        Does nothing if they were not suspended.
+        """
         if self._record.is_held:
             self._save_record(self._record.allowed(time.time()))
             self._emit("module.backups_allowed", "is backed up from now on: its data were confirmed", "", None)
             await self.share()
 
     def conclude(self, error: FarmError | None) -> float:
-        """Record the result of a standby drill's backup, and return how many seconds its command took.
+        """Record and log the result of the backup in a standby drill, and return how many seconds its command took.
 
-        `error` has ended the trial, perhaps before the command could run.
+        `error` is what ended the drill, or None. If the command left no result, a failure with that cause is recorded
+        and 0 returned; nothing is recorded if the drill only gave way to other work.
         """
         error = error or STANDBY_TEST_INTERRUPTED.error()
         try:
@@ -157,7 +165,10 @@ class ModuleBackups:
         return record
 
     def _save_record(self, record: BackupRecord) -> None:
-        """Make `record` this node's backup record and save it. Remove the hold's marker unless it is held."""
+        """Make `record` this node's record of the module's backups, and save it.
+
+        Unless the record says that backups wait for confirmation, the marker file for that is removed.
+        """
         self._record = record
         self._file.try_write(record)
         if not record.is_held:

@@ -16,11 +16,10 @@ _DISABLED = "disabled"
 
 
 async def disable_once(services: Sequence[str], folder: Path) -> list[str]:
-    """Disable the units that start `services` at boot, and return them. Done once, before the mirror first starts.
+    """Disable the systemd units that start `services` at boot, and return those units.
 
-    `folder` is the mirror's folder.
-
-    Debian's postgresql.service starts all clusters. So the other clusters are enabled by themselves.
+    This is done once, before the mirror in `folder` first starts; later, or without systemd, the result is empty. Other
+    services that such a unit starts, as Debian's postgresql.service starts all clusters, are enabled by themselves.
     Raises FarmError or OSError.
     """
     if not systemd.present() or (folder / _DISABLED).exists() or (folder / "record").exists():

@@ -31,9 +31,10 @@ from farmd.model.module_options import MirrorOptions
 async def plan_change(
     module: ModuleConfig, here: PrimaryStandby, wanted: MirrorOptions, config: FarmConfig, nodes: ClusterNodes
 ) -> MirrorChangePlan:
-    """Plan the change `wanted` of a mirror module, on its primary. Raises FarmError.
+    """Plan the change `wanted` of the mirror module `module`, without making it. Raises FarmError if it is refused.
 
-    The plan's text is "" if module.toml stays as it is.
+    `here` is the module's placement on this node, which must be the primary. The plan has the new module.toml as `text`
+    ("" if it stays as it is), `notes` for the user, whether the application `restarts`, and what the standby `loses`.
     """
     old, me = module.pair, config.me.name
     assert old is not None
@@ -118,7 +119,10 @@ def _absolute_paths(option: str, given: Sequence[str]) -> list[str]:
 
 
 def _edited_module_toml(file: Path, old: PairConfig, new: PairConfig, image: str) -> str:
-    """Return the module.toml `file` edited from `old` to `new`, keeping its comments; "" if nothing changes."""
+    """Return the text of the module.toml `file` with the mirror settings `old` changed to `new`; "" if none differ.
+
+    Comments are kept. `image` is the new image size as the user typed it.
+    """
     keys = ("nodes", "directories", "exclude", "default_primary", "user_ids", "group_ids")
     values = {key: getattr(new, key) for key in keys if getattr(new, key) != getattr(old, key)}
     values |= {"image": image} if new.image_bytes != old.image_bytes else {}

@@ -54,7 +54,10 @@ class StampReader:
         return _digest(boot_id(), _package_list_mtimes(), module, await self._checksum(commands))
 
     async def of_primary(self) -> str:
-        """Return a fingerprint of what the standby cannot see: the primary's packages, and the settings in an image."""
+        """Return a fingerprint of the primary's installed packages, and of the settings files in the mirror's image.
+
+        The standby cannot see these. A changed fingerprint calls for a new standby drill.
+        """
         pair = self._config.pair
         in_image = pair.directories[:1] if pair and pair.image_bytes else ()
         return _digest(
@@ -63,7 +66,10 @@ class StampReader:
         )
 
     async def of_files(self, paths: Sequence[str]) -> str:
-        """Return a fingerprint of the files at the absolute `paths`, whether they exist or not."""
+        """Return a fingerprint of the size, time, mode and owner of the files at the absolute `paths`; "" for no paths.
+
+        Files may be missing.
+        """
         return await self._checksum([f"find -H {shlex.quote(path)} -maxdepth 0 {_LIST}" for path in paths])
 
     async def _checksum(self, commands: Sequence[str]) -> str:

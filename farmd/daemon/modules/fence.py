@@ -80,7 +80,10 @@ class ApplicationFence(Controller):
         return StepResult(again_s=None if self._supervisors else UNTIL_WOKEN)
 
     async def programs(self) -> LocalPrograms:
-        """Return the control groups of the applications, of farmd and of the checks, and which groups may be starting.
+        """Return what the kernel's fence must know: the control groups of the applications, of farmd and of the checks.
+
+        The result also has the groups of rules whose application may be starting. It is empty on a host without control
+        groups.
 
         Empty on a host without control groups.
         """

@@ -77,9 +77,10 @@ class FootprintMonitor(Controller):
         has_standby: Callable[[], bool],
         emit: EmitWithCause,
     ) -> None:
-        """Set up the checks. `names` are this node's and the other node's name.
+        """Set up the checks that the standby has all that the application of `supervisor` depends on.
 
-        `has_standby` returns whether the other node could take over now.
+        `names` are this node's and the other node's name. `has_standby` returns whether the other node could take over
+        now.
         """
         super().__init__(lambda kind, text, data=None: emit(kind, f"would not fail over whole: {text}", text, data))
         self.name = f"footprint of {supervisor.config.name}"
@@ -100,14 +101,14 @@ class FootprintMonitor(Controller):
         self._written.stop()
 
     async def poll(self) -> float:
-        """Run one step under a lock, because `errors` runs steps too."""
+        """Run one step under a lock, because `errors` runs steps too, and return the seconds until the next."""
         async with self._polling:
             return await super().poll()
 
     async def errors(self, within_s: float = _ASK_S) -> list[Finding]:
-        """Check the whole footprint now, and return the findings that are errors.
+        """Check now whether the standby has all that the application depends on, and return the errors found.
 
-        After `within_s` the previous check counts instead: a disk that hangs is a reason to move.
+        After `within_s` seconds the previous check counts instead: a disk that hangs is a reason to move.
         """
         with suppress(TimeoutError):
             async with asyncio.timeout(within_s), self._polling:
@@ -116,8 +117,11 @@ class FootprintMonitor(Controller):
         return [finding for finding in self.findings if finding.kind.severity is Severity.ERROR]
 
     async def step(self) -> StepResult:
-        """Check the footprint if the application, its listeners or its written files have changed,
-        or a check is due.
+        """Return findings for what the running application depends on and the standby would lack.
+
+        That is files written outside the mirror, other programs at its ports, and differing settings or packages. They
+        are checked again when the application, its listeners or its written files change, or a check is due. There are
+        none while the application does not run on this node.
         """
         if not self._supervisor.machine.serves:
             self._written.stop()
@@ -195,6 +199,7 @@ class WrittenFiles:
     """The files that a module has written outside its mirror: the latest few of each folder."""
 
     def __init__(self, file: Path, emit: EmitWithCause) -> None:
+        """Load the list of written files that an earlier farmd saved in `file`."""
         self.has_news = False
         """Whether a file was written in a folder that `current` has not reported yet."""
         self._reported: set[str] = set()
@@ -209,9 +214,9 @@ class WrittenFiles:
         self._has_complained = False
 
     def watch(self, scope: WriteScope, since: str) -> None:
-        """Start watching the writes of the application that was started at `since`, unless that watch runs already.
+        """Start watching which files the application in `scope` writes, unless that watch runs already.
 
-        Each start needs a new watch, because it may have mounts of its own.
+        `since` is the application's start time. Each start needs a new watch, because it may have mounts of its own.
         """
         if self._watching is None or self._watching.done() or self._watched != (scope, since):
             self.stop()
@@ -345,11 +350,11 @@ async def _link_targets(mirrored: Sequence[str]) -> list[str]:
 def unmirrored_finding(
     files: Sequence[str], mirrored: Sequence[str], linked: Sequence[str] = (), **about: str
 ) -> Finding:
-    """Return the finding that `files` are written outside the mirror, with the folders to add to it.
+    """Return the finding that `files` are written outside the `mirrored` directories, with the folders to add.
 
-    A file is named itself if its folder is shared by many programs, or holds a mirrored directory.
-
-    A `linked` folder is named whole, also if only one folder in it was written so far.
+    A file is named itself if its folder is shared by many programs, or holds a mirrored directory. `linked` are folders
+    to which symlinks in the mirror lead; each is named whole, also if only one folder in it was written so far. `about`
+    has the message's `module` and `standby`.
     """
     places: dict[str, str] = {}
     for file in sorted(files, key=lambda path: (path.count("/"), path)):
@@ -370,7 +375,11 @@ def unmirrored_finding(
 
 
 def container_findings(survey: containers.ContainerSurvey, **about: str) -> list[Finding]:
-    """Return a finding for each kind of data that a module's containers keep outside the mirror."""
+    """Return a finding for each kind of data that, by `survey`, a module's containers keep outside the mirror.
+
+    There is one more if the containers could not all be examined. `about` has the messages' other values, such as
+    `module`.
+    """
     findings = [CONTAINERS_NOT_EXAMINED(cause=survey.doubt, **about)] if survey.doubt else []
     kinds = ((CONTAINER_WRITES_NOT_MIRRORED, survey.layer_files), (CONTAINER_DATA_NOT_MIRRORED, survey.mounts))
     for kind, places in kinds:

@@ -20,8 +20,9 @@ _MOST_WAITING = 16
 
 
 def hook_command(hook: ModuleHook, module: str, state: HookState, priority: int) -> str:
-    """Return the command that `hook` runs for `state`, or "" if none. It gets the arguments of
-    keepalived's `notify`.
+    """Return the shell command that `hook` runs when `module` enters `state`, or "" if the hook is for other states.
+
+    A hook for all states gets the arguments of keepalived's `notify`: kind, name, state and the node's `priority`.
     """
     if hook.on:
         return hook.command if state in hook.on else ""
@@ -43,7 +44,11 @@ class ModuleHooks(Controller):
         self._waiting: deque[tuple[HookState, int]] = deque(maxlen=_MOST_WAITING)
 
     def enter(self, state: HookState, priority: int) -> None:
-        """Queue the hooks for the module's new `state`. As in keepalived, FAULT is left by way of BACKUP."""
+        """Queue the module's hooks for its new `state`; `priority` is passed to them as in keepalived.
+
+        Does nothing if the state is unchanged, or if the first state is STOP. As in keepalived, FAULT and STOP lead to
+        MASTER by way of BACKUP.
+        """
         is_news = state != self._state and (self._state or state is not HookState.STOP)
         if not (self._config.hooks and is_news):
             return
@@ -55,7 +60,7 @@ class ModuleHooks(Controller):
 
     @property
     def has_begun(self) -> bool:
-        """Whether the module has had a state in this boot."""
+        """Whether hooks have been queued for any state of the module since this node booted."""
         return bool(self._state)
 
     async def step(self) -> StepResult:
