@@ -38,6 +38,10 @@ class TreeRecorder:
         patterns: trees.Patterns,
         count: Callable[[int], None] = lambda _: None,
     ) -> None:
+        """Prepare to read the directory `source` into the blob store `packs`, except what matches `patterns`.
+
+        `path` is the shared path that errors name. `count` gets the bytes of each piece that is read.
+        """
         self._packs = packs
         self._source = source
         self._path = path
@@ -69,7 +73,8 @@ class TreeRecorder:
         """Return the manifest `base` with its directory `site` replaced by the contents of the source directory.
 
         A checkout has new times and the SELinux labels of a home folder, and neither is a change. `site` keeps its
-        permissions; a new one gets those of the directory above it. An `owner`, a user and a group, gets it all.
+        permissions; a new one gets those of the directory above it. With `owner`, a user's and a group's name, `site`
+        and all in it belong to them.
         """
         self._new_owner = owner
         self._site = site
@@ -164,9 +169,12 @@ class TreeRecorder:
             return self._leaf(fd, parent_of(name), os.path.basename(name), is_file=stat.S_ISREG(status.st_mode))
 
     def _leaf(self, parent: int, folder: str, last: str, *, is_file: bool) -> ManifestEntry | None:
-        """Record `last`, which is no directory, in the open directory `parent`; None if it is missing or a socket.
+        """Record the entry `last` of the open directory `parent`, and return its manifest entry; None if missing or a
+        socket.
 
-        Only a regular file is really opened: a device would act on that. Raises FarmError if it keeps changing.
+        The entry must be no directory. `folder` is the name of `parent`, for errors. `is_file` says that it is a
+        regular file; only that is really opened, as a device would act on it. Raises FarmError if it is unreadable or
+        keeps changing.
         """
         for _ in range(_TRIES):
             try:
@@ -202,7 +210,10 @@ class TreeRecorder:
         return self._packs.put(bytes(digests))
 
     def _entry(self, status: os.stat_result, extended: dict[str, str], size: int, data: str) -> ManifestEntry:
-        """Build the manifest entry for a file with the stat result `status`, with its owner given by name."""
+        """Build the manifest entry for a file with the stat result `status`, with its owner given by name.
+
+        `extended` are its extended attributes. `data` is its blob's digest, a link's target, or a device's number.
+        """
         user = self._owners.user(status.st_uid)
         group = self._owners.group(status.st_gid)
         inode = status.st_ino if status.st_nlink > 1 else 0

@@ -25,9 +25,10 @@ _POLL_S = 0.1
 
 
 def run_as_user(command: str, release: ReleaseCommands, show: Callable[[str], None]) -> str:
-    """Run a shell `command` as the release's user in its folder, and pass each line of output to `show`.
+    """Run a shell `command` as the release's user in its folder, and pass the lines of its output to `show`.
 
-    Return how the command has failed, or "".
+    Return "" on success, or else how it has failed. It is killed after `release.timeout_s`. Only the first
+    `_MOST_LINES` lines are shown.
     """
     try:
         user = pwd.getpwnam(release.user)

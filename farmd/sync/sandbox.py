@@ -92,9 +92,10 @@ def _restrict(writable: Sequence[Path], exchanges_in: Path | None) -> None:
 
 
 def run_command(command: str, place: Path, mounts: Sequence[tuple[Path, Path]] = ()) -> str:
-    """Run a shell command for the shared path at `place`. Returns how it has failed, or "".
+    """Run a shell `command` for at most `COMMAND_S`, with the shared path's directory `place` in FARMD_PATH.
 
-    The command alone sees `mounts`: each first path, read-only, at the second.
+    Return "" on success, or else how it has failed. Each (source, target) pair in `mounts` is bound read-only, for this
+    command alone.
     """
 
     def run() -> str:

@@ -45,7 +45,11 @@ class LoadedService:
 
 
 def running_from(top: Path, folders: Sequence[Path]) -> list[LoadedService]:
-    """Return the services whose code is in one of `folders`, which lie in the shared path `top`. Raises FarmError."""
+    """Return the running systemd services whose code is in one of `folders`, which lie in the shared path `top`.
+
+    Enabled services that have failed count too; web servers and PHP-FPM do not. The result is empty for a path in /etc,
+    and without systemd. Raises FarmError.
+    """
     if not folders or top.is_relative_to(_SETTINGS) or not systemd.present():
         return []
     real_top = Path(os.path.realpath(top))
@@ -105,9 +109,10 @@ def invocations(services: Sequence[LoadedService]) -> dict[str, str]:
 
 
 def restart(services: Sequence[LoadedService], outdated: dict[str, str], me: str) -> None:
-    """Restart the `services` whose invocation id is still that in `outdated`, and wait until all have started.
+    """Restart in parallel the `services` that are stopped or still run their old code, and wait until all are up.
 
-    Raises FarmError.
+    `outdated` has each unit's invocation id from before the reload command, as `invocations` returns it. Raises
+    FarmError, which names this node as `me`, if one does not start.
     """
 
     async def restart_all() -> None:

@@ -127,9 +127,11 @@ class _PeerCall:
         return self._node.versions()
 
     def _lock(self, work: SyncWork) -> calls.LockAnswer:
-        """Take this node's lock for the peer's `work`, open a transaction, and return whether this node is ready.
+        """Take this node's lock for the peer's `work`, open a transaction, and return this node's versions and
+        readiness.
 
-        A node that is catching up answers a publication as not ready, without taking the lock.
+        A node whose files are lost is not ready. One that is catching up answers a publication as not ready, without
+        taking the lock. Raises Refused if the lock stays busy.
         """
         node = self._node
         is_leader = work is SyncWork.PUBLISHING

@@ -70,9 +70,10 @@ class VersionStage:
     # -- before the switch ------------------------------------------------------------------------------------------
 
     def build(self, todo: Changes, files: TreeExtractor, *, has_clients: bool = True) -> int:
-        """Write the changes `todo` durably into the stage, and return how many renames `switch` will take.
+        """Write the changes `todo` durably into the stage by `files`, and return how many renames `switch` will take.
 
-        Raises FarmError.
+        With `has_clients`, unchanged files are hard-linked in if one rename can then switch all. Raises OSError if the
+        version would remove a mount point, and FarmError.
         """
         real = self._live.real
         replaced = whole(todo)
@@ -132,9 +133,11 @@ class VersionStage:
                 yield name, os.path.relpath(os.path.join(place, parent_of(name), os.readlink(f"{stage}/{name}")), place)
 
     def preview(self) -> list[tuple[Path, Path]]:
-        """Return the mounts that show the shared path as it will be after `switch`, excluded entries included.
+        """Build a preview of the shared path as it will be after `switch`, and return its bind mounts as (source,
+        target).
 
-        The directories on the way to the changes are made anew. Their files are hard links, their directories mounts.
+        Excluded entries are included. The directories on the way to the changes are made anew in the stage. Their files
+        are hard links, their directories mounts.
         """
         real = self._live.real
         place = self._stage_folder()
@@ -161,7 +164,10 @@ class VersionStage:
     # -- the switch -------------------------------------------------------------------------------------------------
 
     def switch(self, files: TreeExtractor) -> None:
-        """Exchange the staged names with those in the live directory, durably, and put excluded entries back."""
+        """Exchange the staged names with those in the live directory, durably, and put excluded entries back.
+
+        `files` is the extractor of the new version, which sets the permissions of the directories that stay.
+        """
         real = self._live.real
         units = set(self._units)
         with private_folder(self._stage_folder(), make=False) as private:
@@ -178,7 +184,10 @@ class VersionStage:
                 self._put_back(stage, partial(self._renamed, stage, self._todo, files.version))
 
     def switch_back(self, old: Manifest) -> None:
-        """Undo the renames of `switch`. That needs no room, and brings the very inodes back."""
+        """Undo the renames of `switch`. That needs no room, and brings the very inodes back.
+
+        `old` is the version from before the switch, by which excluded entries follow a renamed directory.
+        """
         with private_folder(self._stage_folder(), make=False) as private:
             stage = private / _TREE
             self._exchange(stage, self._exchanged[::-1])
@@ -259,7 +268,10 @@ class VersionStage:
         return [name for name in names if trees.lstat_or_none(displaced, name) is not None]
 
     def _renamed(self, displaced: Path, done: Changes, version: Manifest, old: str) -> str:
-        """Return the new name of the removed directory `old`: the only added one with the same files, or ""."""
+        """Return the new name of the removed directory `old`: the only added one with the same files, or "".
+
+        `done` are the changes that led to `version`, and the tree `displaced` still has `old`.
+        """
         if done.get(old) is not ChangeKind.REMOVED:
             return ""
         now_ns = time.time_ns()  # Sizes and times suffice, so no file is read.

@@ -67,6 +67,7 @@ class VersionLedger:
     """The records of all paths. Any thread may read `records`."""
 
     def __init__(self, folder: Path) -> None:
+        """Load `ledger.json` from `folder`. A damaged ledger is renamed, and counts as empty, as a missing one does."""
         self._file, self._lock = folder / "ledger.json", threading.Lock()
         self.records: dict[str, PathRecord] = {}
         try:
@@ -77,6 +78,7 @@ class VersionLedger:
             self._file.replace(self._file.with_suffix(".damaged"))
 
     def __getitem__(self, path: str) -> PathRecord:
+        """Return the record of the shared `path`; an empty one if the ledger has none."""
         return self.records.get(path) or PathRecord()
 
     def update(self, fields: Mapping[str, Mapping[str, Any]], *, must: bool = True) -> None:

@@ -118,6 +118,10 @@ class Transaction:
         return self
 
     def __exit__(self, *_: object) -> None:
+        """Undo whatever is not committed: revert a tentative switch, and tidy the stages. FarmErrors are ignored.
+
+        If a rolling operation was to end the transaction, the node is drained for the revert.
+        """
         # After an error here, the next look at the files tries again.
         with suppress(FarmError):
             if self.roll and not self._is_committed:
@@ -214,7 +218,8 @@ class Transaction:
     def prepare(self, *, may_overwrite: bool, keeps_additions: bool) -> None:
         """Stage the transaction's versions, and run the paths' validation commands on a preview of them.
 
-        `may_overwrite` allows the loss of local changes. For `keeps_additions`, see `changes.staying`.
+        Raises FarmError if a validation fails, or if local changes would be lost without `may_overwrite`; with it, they
+        are set aside. With `keeps_additions`, files that were added locally stay.
         """
         node = self._node
         for plan in self._plans:
@@ -260,7 +265,11 @@ class Transaction:
         return any(plan.pending or plan.tree.config.reload for plan in self._plans)
 
     def _stage(self, plan: _PathPlan, *, may_overwrite: bool, is_first: bool) -> None:
-        """Set aside the local changes that `plan` overwrites, and build its stage. Raises Refused on a conflict."""
+        """Set aside the local changes that `plan` overwrites, and build its stage.
+
+        Raises Refused if there are such changes, unless `may_overwrite` is set or the version is an undo. `is_first`
+        says that this node has no version yet, and only changes the error.
+        """
         node = self._node
         tree = plan.tree
         # What the application has written to a broken version must not keep that version in use.
@@ -435,7 +444,8 @@ class Transaction:
 def _plan_changes(plan: _PathPlan, old: Manifest | None, deployed: Collection[str], *, keeps_additions: bool) -> None:
     """Set the `todo`, `lost` and `staying` changes of `plan`, by comparing its version with the live directory.
 
-    The folders `deployed` are left alone, unless the version changes them.
+    `old` is this node's current version, or None if it has none. The folders `deployed` are left alone, unless the
+    version changes them. With `keeps_additions`, files that were added locally stay.
     """
     live = plan.tree.live
     live.locate()
@@ -456,7 +466,8 @@ def _plan_changes(plan: _PathPlan, old: Manifest | None, deployed: Collection[st
 def _flush_own(plan: _PathPlan, *, is_first: bool) -> None:
     """Flush to disk the files of the version in `plan` that the live directory has already.
 
-    Editors do not sync, and a power cut would empty those files.
+    Editors do not sync, and a power cut would empty those files. Only locally changed files are flushed, or all if the
+    version `is_first` on this node.
     """
     live = plan.tree.live
     replaced = whole(plan.todo)

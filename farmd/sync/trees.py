@@ -94,7 +94,11 @@ def walk(root: Path, top: str, patterns: Patterns = ()) -> Iterator[tuple[str, o
 
 
 def covered(root: Path, changes: Changes | None, patterns: Patterns = ()) -> Iterator[str]:
-    """Yield the names in `root` that a copy of `changes` writes to, or all names if `changes` is None."""
+    """Yield the names in `root` that a copy of `changes` writes to, or all names if `changes` is None.
+
+    They are the directories above the changes, the changed names that exist, and all below those that `patterns` do not
+    exclude.
+    """
     yield from directories_of(changes or {})
     for top in [""] if changes is None else whole(changes):
         if lstat_or_none(root, top) is not None:

@@ -35,9 +35,11 @@ class SteeredTurns:
         self._unmigrated: set[str] = set()
 
     def follow(self, nodes: CommitCoordinator, checks: ResultsByNode) -> None:
-        """Report the versions as prepared, then carry out `commands` until the commit. Raises FarmError on an abort.
+        """Report the versions in `nodes` as prepared, then carry out the rolling operation's `commands` until it
+        commits.
 
-        `checks` are the checks' outcomes before any switch.
+        `checks` are the checks' outcomes before any switch. If the operation aborts or goes silent, the nodes go back,
+        and FarmError is raised.
         """
         path, offer = next(iter(nodes.offers.items()))
         self._unmigrated = {path for path, offer in nodes.offers.items() if offer.version.has_migration}
@@ -66,7 +68,8 @@ class SteeredTurns:
     def _await_end(self, nodes: CommitCoordinator) -> tuple[str, str]:
         """Carry out switch and revert commands until the job ends, and return the final command and its cause.
 
-        That is `commit`, `abort`, or "" if the operation has gone silent.
+        The command is `commit`, `abort`, or "" if the operation has gone silent. After a failed switch or any revert, a
+        switch or commit counts as `abort`.
         """
         is_sound = True
         while time.monotonic() - self.asked_s < ABANDONED_S:
@@ -97,8 +100,10 @@ class SteeredTurns:
         return True
 
     def _switch(self, nodes: CommitCoordinator, name: str) -> bool:
-        """Switch the node `name` tentatively, with the migrations that no node has run yet. Return
-        whether it answered.
+        """Switch the node `name` tentatively, with the migrations that no node has run yet.
+
+        Return False if the node has left the cluster. Raises FarmError if the switch fails, or the node is lost during
+        a migration.
         """
         nodes.members()
         migrates = sorted(self._unmigrated & nodes.paths_of(name))

@@ -37,6 +37,7 @@ class Version:
     """The path's folders that deployments fill. Each version passes them on. None: not known to the version's node."""
 
     def __bool__(self) -> bool:
+        """Return whether this is a real version, and not `NO_VERSION`."""
         return bool(self.at_ns)
 
     @property
@@ -82,7 +83,10 @@ def is_conclusive(others: Collection[str], answers: Mapping[str, PeerVersions]) 
 
 
 def next_version(known: Iterable[Version], now_ns: int, node: str, by: str, note: str) -> Version:
-    """Return a new version that outranks all `known` ones, even if this node's clock is behind."""
+    """Return a new version that outranks all `known` ones, even if this node's clock `now_ns` is behind.
+
+    `node` publishes it, for the user `by`, with the comment `note`.
+    """
     known = [NO_VERSION, *known]
     return Version(max(now_ns, max(known).at_ns + 1), node, max(version.number for version in known) + 1, by, note)
 

@@ -24,6 +24,9 @@ class TreeWatch:
     """Watches the directories of one tree. It misses writes through a hard link elsewhere, or an open mapping."""
 
     def __init__(self, root: Path, patterns: trees.Patterns) -> None:
+        """Start watching all directories of `root` that `patterns` do not exclude. If the kernel refuses, set
+        `is_blind`.
+        """
         self._root, self._patterns = root, patterns
         self._names: dict[int, str] = {}
         self._fd = -1

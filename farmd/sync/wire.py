@@ -117,7 +117,10 @@ class SyncChannel:
         within_s: float | None = None,
         on_step: Callable[[PeerStep], None] | None = None,
     ) -> Reply:
-        """Send `call` to the peer, and return its reply. `on_step` gets the progress that comes before the reply."""
+        """Send `call` to the peer, and return its reply. `on_step` gets the progress that comes before the reply.
+
+        `within_s` limits the wait for each message (None: no limit). Raises the peer's error, or `SYNC_UNREACHABLE`.
+        """
         self.send(call.encode())
         while "step" in (message := self.receive(within_s)):
             if on_step is not None:
@@ -144,9 +147,9 @@ class SyncChannel:
 
 @contextmanager
 def dialled(peer: str, address: str, port: int, own_address: str, keys: Keys, slack: int) -> Iterator[SyncChannel]:
-    """Connect to the sync agent of `peer` at `address` by mutual TLS, and yield the channel. Raises FarmError.
+    """Connect from `own_address` to the sync agent of `peer` at `address` by mutual TLS, and yield the channel.
 
-    For `slack`, see `Timing.slack`.
+    `slack` multiplies the timeouts. Raises FarmError if the peer cannot be reached.
     """
     with ExitStack() as stack:
         try:
@@ -161,16 +164,19 @@ def dialled(peer: str, address: str, port: int, own_address: str, keys: Keys, sl
 
 @contextmanager
 def accepted(raw: socket.socket, peer: str, port: int, keys: Keys, slack: int) -> Iterator[SyncChannel]:
-    """Secure the incoming connection `raw` of `peer` by mutual TLS, and yield the channel.
+    """Secure the incoming connection `raw` of `peer` by mutual TLS, and yield the channel. `raw` is closed afterwards.
 
-    Raises PeerError and OSError.
+    `port` is only named in errors, and `slack` multiplies the timeout for a dead peer. Raises PeerError and OSError.
     """
     with raw, raw.dup() as tcp, secured(_tuned(raw, slack), keys, WITNESS, server=True) as tls:
         yield SyncChannel(tls, tcp, peer, port)
 
 
 def _tuned(raw: socket.socket, slack: int) -> socket.socket:
-    """Turn on TCP keep-alives, no-delay and a timeout for a dead peer on the socket `raw`, and return it."""
+    """Turn on TCP keep-alives, no-delay and a timeout for a dead peer on the socket `raw`, and return it.
+
+    The timeout is `_DEAD_S` times `slack`.
+    """
     raw.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     options = {socket.TCP_NODELAY: 1, socket.TCP_KEEPIDLE: 1, socket.TCP_KEEPINTVL: 1}
     for option, value in (options | {socket.TCP_USER_TIMEOUT: _DEAD_S * slack * 1000}).items():

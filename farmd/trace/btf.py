@@ -88,9 +88,10 @@ class Types:
         raise KERNEL_TYPE_MISSING.error(path=VMLINUX, name=name)
 
     def _member(self, at: int, name: str) -> tuple[int, int] | None:
-        """Return the bit offset and the type's place of the member `name` in the struct at `at`, or None if missing.
+        """Find the member `name` of the struct whose record is at the blob offset `at`; return None if it is missing.
 
-        Anonymous structs and unions are searched, too.
+        The result is its offset in bits, and the blob offset of its type's record. Anonymous structs and unions are
+        searched, too.
         """
         at = self._underlying_type(at)
         _name, info, _size = _TYPE.unpack_from(self._blob, at)
@@ -107,7 +108,9 @@ class Types:
         return None
 
     def _underlying_type(self, at: int) -> int:
-        """Follow typedefs and qualifiers from the type at `at`, and return the place of the underlying type."""
+        """Follow typedefs and qualifiers from the type record at the blob offset `at`, and return the final record's
+        offset.
+        """
         while True:
             _name, info, target = _TYPE.unpack_from(self._blob, at)
             if info >> 24 & 0x1F not in _TRANSPARENT:

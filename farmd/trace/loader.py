@@ -30,7 +30,10 @@ _SOURCE_VARIABLE = "BCC_KERNEL_SOURCE"
 
 
 def load_bcc(places: Sequence[Path] = ()) -> Any:
-    """Import and return the distribution's `bcc` module. Raises FarmError, naming the package, if it is missing."""
+    """Import and return the distribution's `bcc` module. Raises FarmError, naming the package, if it is missing.
+
+    `places` are the folders to try first; by default, those in which distributions install it.
+    """
     module = sys.modules.get("bcc") or _import_bcc(places or _system_places())
     if module is None:
         raise BCC_MISSING.error(advice=install_advice("bcc"))
@@ -76,8 +79,9 @@ def kernel_headers(
 ) -> Iterator[str]:
     """Make bcc find kernel headers inside the block, and yield a description of the headers that it will use.
 
-    The running kernel's own if installed; else, from /usr/src, Debian's pair of header packages merged into one
-    temporary tree of symbolic links. FarmError, with the package to install, if there are none.
+    BCC_KERNEL_SOURCE comes first. Next come those of the kernel `release` (default: the running one) in `modules` or
+    `kheaders`. Else Debian's newest pair of header packages in `sources` is merged into a temporary tree of links.
+    Raises FarmError, with the package to install, if there are none.
     """
     release = release or platform.release()
     if os.environ.get(_SOURCE_VARIABLE):

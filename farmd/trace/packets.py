@@ -91,7 +91,11 @@ def _skip_extensions(packet: bytes) -> tuple[int, int, bool]:
 
 
 def _transport(source: Address, target: Address, number: int, body: bytes, later_fragment: bool) -> Packet:
-    """Build the `Packet` for the IP protocol `number`, taking its ports and flags from the payload `body`."""
+    """Build the `Packet` for the IP protocol `number`, taking its ports and flags from the payload `body`.
+
+    A `later_fragment` has no transport header, so it gets no ports. For neighbour discovery, the address that it is
+    about replaces the source or the target.
+    """
     ports: tuple[int | None, int | None] = (None, None)
     if later_fragment:
         return Packet(source, None, target, None, {_TCP: "tcp", _UDP: "udp"}.get(number, str(number)), "fragment")
