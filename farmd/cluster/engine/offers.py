@@ -53,9 +53,10 @@ class Offers:
         begin: Callable[[], int],
         execute: Callable[[list[Command]], None],
     ) -> None:
-        """Opens the sockets for `configs`; `offer` adds to that dictionary. Raises KernelError.
+        """Open the sockets for `configs` and set their peers. Raises KernelError.
 
-        When a trial ends, `begin` gives the time for the core, and `execute` gets the core's commands.
+        `offer` adds to the dictionary `configs`. `node` is the membership core. When the test of a new heartbeat port
+        ends, `begin` gives the current time for the core, and `execute` gets the core's commands.
         """
         self._node, self._configs = node, configs
         self._begin, self._execute = begin, execute
@@ -66,12 +67,11 @@ class Offers:
         self._update_peers()
 
     def offer(self, now_ns: int, known: Sequence[EngineConfig], *, is_undo: bool = False) -> list[Command]:
-        """Offer the configurations `known`, newest first, to the core, and return its commands.
+        """Offer the configurations `known`, newest first, to the membership core, and return its commands.
 
-        A new heartbeat port is tested first. Raises KernelError if a port or address cannot be bound; then nothing has
-        changed.
-
-        `is_undo`: a majority of the voters ends the trial, because the unconfirmed change may have broken a server.
+        One with a new heartbeat port waits until the other members have answered on that port. With `is_undo` a
+        majority of the voters is enough, because the unconfirmed change may have broken a server. Raises KernelError if
+        a port or address cannot be bound; then nothing has changed.
         """
         self._bind(known)
         self._configs.update((config.settings.config_id, config) for config in known)
@@ -109,9 +109,10 @@ class Offers:
         return (NEW_PORT_SILENT(me=me, silent=silent, port=port, old_port=self._trial.old_port),)
 
     def _bind(self, known: Sequence[EngineConfig]) -> None:
-        """Open the sockets for the configurations `known`, beside those in use.
+        """Open the sockets for the configurations `known`, newest first, beside those in use.
 
-        Raises KernelError; farmd then offers only the configuration in force.
+        Raises KernelError, and keeps a warning if a new port is the cause. farmd then offers only the configuration in
+        force.
         """
         new, port, old_port = known[0].settings, known[0].endpoints.port, known[-1].endpoints.port
         try:
@@ -143,7 +144,11 @@ class Offers:
         asyncio.get_running_loop().call_later(_ASK_S, self._advance_port_test, trial)
 
     def _update_peers(self) -> None:
-        """Bind sockets and set the peers by the usable configurations. Voters that these do not name stay peers."""
+        """Bind the sockets and set the peers according to the configurations that this node could use.
+
+        Voters that these do not name stay peers. Raw Ethernet frames are switched on if a node may serve alone without
+        a tiebreaker, and off otherwise.
+        """
         self._transport.bind(now := self._endpoints())
         earlier = tuple(config.endpoints for config in self._configs.values())
         self._transport.set_peers(now, earlier, self._node.config_status.voters)

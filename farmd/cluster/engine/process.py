@@ -112,9 +112,10 @@ class Engine:
         start: EngineStart | None = None,
         handover: Handover | None = None,
     ) -> None:
-        """Set up the core and its helpers. Without `start`, the engine begins with `config` alone.
+        """Set up the membership core and its helpers.
 
-        `handover` is the state of the engine that this one replaces, if any.
+        `controls` change the kernel's filter. `start` has the configurations and the voter set from the disk; without
+        it, the engine begins with `config` alone. `handover` is the state of the engine that this one replaces, if any.
         """
         now = boot_ns()
         self._config, self._fingerprint = config, fingerprint(config)
@@ -247,8 +248,9 @@ class Engine:
         self._execute(self._node.tick(now))
 
     def _catch_up(self) -> int:
-        """Give the core the heartbeats that wait in the sockets, before it decides anything.
-        Returns the current time.
+        """Give the core the heartbeats that wait in the sockets, before it decides anything; return the current time.
+
+        A stall of this process is reported to the core first. An error while reading ends the engine.
         """
         self._notice_stall()
         try:
@@ -258,8 +260,10 @@ class Engine:
         return boot_ns()
 
     def _deliver(self, now: int, arrived_ns: int, opened: Opened) -> None:
-        """Pass a decrypted message to the core, or to the helper for traffic reports, half-open
-        SYNs or MAC addresses.
+        """Pass a decrypted message to the core, and carry out the core's commands.
+
+        Traffic reports, half-open connections and MAC addresses go to their helpers instead. `now` and `arrived_ns` are
+        the current time and that of the datagram's arrival.
         """
         sender, _, message = opened
         if (heartbeat := heartbeat_in(message)) is not None and self._node.expects_each_heartbeat(sender):
@@ -281,7 +285,8 @@ class Engine:
     def _notice_stall(self) -> int:
         """Detect a stall, suspend or VM pause of this process, report it to the core, and return the current time.
 
-        After a long one the datagrams that wait in the sockets are out of date, and are discarded (rule 8 in `core`).
+        A suspend also ends the lease. After a long pause the datagrams that wait in the sockets are out of date, and
+        are discarded (rule 8 in `core`).
         """
         now, suspended = boot_ns(), suspended_ns()
         pause, self._alive_ns = now - self._alive_ns, now
@@ -348,7 +353,10 @@ class Engine:
             self._receiver.doze(self._alive_ns, may=self._node.may_doze)
 
     def _carry_out(self, commands: list[Command]) -> None:
-        """Carry out the core's `commands` in order, after recording how long its promises last. Not once stopping."""
+        """Carry out the core's `commands` in order, after recording how long its promises last.
+
+        Does nothing once the engine is stopping.
+        """
         if self._stop.is_set():
             return
         self._promises.record_promises(boot_ns(), self._node.view.lease_ns)
@@ -386,7 +394,10 @@ class Engine:
                     self._stop.set()
 
     def _mark_unavailable(self, group: int, cause: Unavailability, count: int, *, is_commanded: bool = False) -> None:
-        """Tell the core that `count` rules of `group` cannot be served on this node for `cause`; 0 clears the cause."""
+        """Tell the core that `count` rules of `group` cannot be served on this node for `cause`; 0 clears the cause.
+
+        `is_commanded` says that an administrator has caused the change. The core's commands are carried out.
+        """
         self._execute(self._node.mark_unavailable(self._catch_up(), group, cause, count, is_commanded=is_commanded))
 
     def _emit(self, event: Event) -> None:

@@ -42,9 +42,10 @@ class PromiseFile:
         return max(_LONGEST_NS, min(noted_ns, now_ns + _LONGEST_NS + _AHEAD_NS))
 
     def record_promises(self, now_ns: int, lease_ns: int) -> None:
-        """Record until when a promise made now would last, if the lease is longer than the default. Raises OSError.
+        """Write to the file until when a promise made now would last, if `lease_ns` is longer than the default lease.
 
-        Call this after each step of the core, before its messages go out.
+        The previous call's lease counts if it was longer. Nothing is written while the file's time is late enough. Call
+        this after each step of the core, before its messages go out. Raises OSError.
         """
         # The step may have promised under the old view, and then adopted a view with a shorter lease.
         longest_ns, self._lease_ns = max(self._lease_ns, lease_ns), lease_ns

@@ -36,6 +36,7 @@ class SocketCounter:
     """
 
     def __init__(self, rules: Iterable[Rule], hash_key: bytes) -> None:
+        """Prepare to count the sockets of the TCP rules among `rules`. `hash_key` hashes their clients to buckets."""
         tcp = [rule for rule in rules if rule.protocol is Protocol.TCP]
         tcp.sort(key=lambda rule: (mapped(rule.vip), rule.port))
         self._rules = ffi.new("struct farm_census_rule[]", [_census_rule_fields(rule) for rule in tcp])

@@ -75,7 +75,11 @@ class SegmentFrames:
                 self.wire.sendto(frame, (local_interface(source_ip), ETH_P_FARM, 0, 0, _EVERYBODY))
 
     def receive(self, limit: int, peers: Container[str]) -> Iterator[tuple[bytes, str]]:
-        """Read up to `limit` raw frames, and yield (datagram, source address) for those that come from `peers`."""
+        """Read up to `limit` raw frames, and yield (datagram, source address) for those from the IP addresses `peers`.
+
+        While raw frames are switched off, they are read and discarded. Records when a frame came, and whether its
+        sender gets no UDP.
+        """
         assert self.wire is not None  # The event loop has found it readable.
         for _ in range(limit):
             try:

@@ -70,7 +70,10 @@ def accept_numbered(own: socket.socket, numbers: Iterable[int]) -> None:
 
 
 def set_routine_apart(own: socket.socket) -> None:
-    """Steer routine datagrams to the second socket on the port of `own`, and all others to the first."""
+    """Have the kernel steer routine datagrams to the second socket on the port of `own`, and others to the first.
+
+    A routine datagram (`Frame.ROUTINE`) is one for which the engine need not wake.
+    """
     steer(own, [(LOAD_BYTE, 0, 0, _FRAME_AT), (JUMP_IF_EQUAL, 0, 1, Frame.ROUTINE), (RETURN, 0, 0, 1)])
 
 

@@ -82,10 +82,10 @@ class Transport:
         """A socket for ioctls about interfaces."""
 
     def bind(self, places: Sequence[Endpoints]) -> None:
-        """Open sockets for this node's addresses in `places`, and set the others aside for `take_unbound`.
+        """Open a socket for each of this node's addresses and ports in `places` that has none yet.
 
-        Raises:
-            KernelError: an address or a port cannot be had; then nothing has changed.
+        Sockets that `places` no longer names stay open, and are kept for `take_unbound`. Raises KernelError if an
+        address or a port cannot be bound; then nothing has changed.
         """
         wanted = {
             (address, endpoints.port): place
@@ -113,9 +113,10 @@ class Transport:
         return unbound
 
     def set_peers(self, now: Sequence[Endpoints], earlier: Sequence[Endpoints], needed: AbstractSet[NodeId]) -> None:
-        """Set the peers that datagrams go to: all members of `now` at all their addresses, and the nodes `needed`.
+        """Set the peers that datagrams go to: all members in the endpoints `now`, and the nodes `needed`.
 
-        The addresses of needed nodes that `now` does not name come from `earlier`. Call `bind(now)` first.
+        The addresses of needed nodes that `now` does not name come from the endpoints `earlier`. The sockets then admit
+        only datagrams from the peers' addresses. Call `bind(now)` first.
         """
         named = {node for current in now for node in current.addresses}
         ways: dict[NodeId, dict[tuple[int, str, int], tuple[socket.socket, SocketAddress]]] = {}
@@ -132,8 +133,9 @@ class Transport:
         self.admit()
 
     def _sockets_on_network(self, endpoints: Endpoints, place: int) -> Iterator[socket.socket]:
-        """Yield this node's socket on network number `place` of `endpoints`; without one, all
-        sockets on that network.
+        """Yield the socket that `endpoints` gives this node on the heartbeat network with the index `place`.
+
+        If there is no such socket, yield all of this node's sockets on that network.
         """
         own_addresses = endpoints.addresses.get(self._me, ())
         exact = self._sockets.get((own_addresses[place], endpoints.port)) if place < len(own_addresses) else None
@@ -190,10 +192,11 @@ class Transport:
         *,
         is_extra: bool = False,
     ) -> None:
-        """Send `datagram` to the peer `to`, or with None to all but `without`, over every network, up or not.
+        """Send `datagram` to the peer `to`, or with None to all peers but `without`, over every network, up or not.
 
-        The peers in `astray` get it in broadcast frames as well. That also holds for later datagrams, until a call
-        names another set. `is_extra`: this datagram goes in no broadcast frame.
+        The peers in `astray`, which miss ordinary frames, get it in broadcast frames as well. That set also holds for
+        later calls, until one names another. Raw Ethernet frames are added where they are in use and needed. With
+        `is_extra` the datagram goes only by ordinary UDP.
         """
         if astray is not None and astray != self._astray:
             self._astray = astray
@@ -225,7 +228,10 @@ class Transport:
             self._send(own, address, datagram)
 
     def receive(self, own: socket.socket, limit: int) -> list[Arrival]:
-        """Return up to `limit` waiting datagrams of the socket `own`, and as many of its twin, in order of arrival."""
+        """Return up to `limit` waiting datagrams of the socket `own`, as (kernel timestamp, datagram, source).
+
+        As many are read from its twin, the second socket on its port, and all are sorted by arrival. Never blocks.
+        """
         if own is self.segment.wire:
             return [(0, datagram, (source, 0)) for datagram, source in self.segment.receive(limit, self._nodes_at)]
         # A datagram that is overtaken counts as a copy. In this order only a routine one can be.

@@ -176,6 +176,10 @@ class Channel:
         *,
         nonce: Callable[[], int] = lambda: secrets.randbits(64),
     ) -> None:
+        """Set up the channel of the node `me` in the cluster named `farm`, with the keys in `ring`.
+
+        `boot` identifies this run of the engine. Only datagrams from `members` are accepted.
+        """
         self._ring = ring
         self._cluster = cluster_id(farm)
         self._me = me
@@ -221,7 +225,11 @@ class Channel:
         self._sealer = self._derive_cipher(ring.active, self._me, self._boot)
 
     def seal(self, message: ClusterMessage, *, is_routine: bool = False) -> list[bytes]:
-        """Encrypt `message` as one or more datagrams, which may go to any number of peers over any networks."""
+        """Encrypt `message` as one or more datagrams, which may go to any number of peers over any networks.
+
+        `is_routine` marks it as one for which the receiver need not wake, unless it is so long that it is split into
+        pieces.
+        """
         body = encode(message)
         if len(body) <= PIECE_BYTES:
             return [self._seal(Frame.ROUTINE if is_routine else Frame.MESSAGE, body)]
@@ -240,7 +248,8 @@ class Channel:
     def open(self, datagram: bytes, now_ns: int, at_source: frozenset[NodeId] | None = None) -> Opened | Dropped:
         """Decrypt a received `datagram`, and return its message or why it was dropped. Never raises.
 
-        `at_source`: the members whose address it came from; only they are believed. None: any is.
+        A `Dropped` may carry a reply, which the caller must send back. `at_source` has the members whose address the
+        datagram came from; only they are believed as senders. With None, any member is.
         """
         result = self._open_fast(datagram, at_source) or self._open(datagram, now_ns, at_source)
         if isinstance(result, Dropped) and result.reason is not DropReason.PIECE:
@@ -261,7 +270,11 @@ class Channel:
         return header + self._sealer.aead.encrypt(_gcm_nonce(self._seq, piece), body, header)
 
     def _open_fast(self, datagram: bytes, at_source: frozenset[NodeId] | None) -> Opened | Dropped | None:
-        """Decrypt the next message of an established session by a fast path. None: `_open` must handle `datagram`."""
+        """Decrypt `datagram` by a fast path, if it is the next ordinary message of an established session.
+
+        Returns the message or why it was dropped; None if `_open` must handle the datagram. The sender must be among
+        `at_source`, the members at the source address, unless that is None.
+        """
         usual = self._usual.get(datagram[:_SEQ_AT])
         if usual is None or not HEADER.size + TAG_BYTES <= len(datagram) <= MAX_DATAGRAM:
             return None
@@ -278,8 +291,10 @@ class Channel:
         return _decoded(sender, session.boot, body)
 
     def _open(self, datagram: bytes, now_ns: int, at_source: frozenset[NodeId] | None) -> Opened | Dropped:
-        """Check a datagram's header, sender and sequence number, decrypt it, and return its message
-        or a drop reason.
+        """Check a datagram's header, sender and sequence number, decrypt it, and return its message or a drop reason.
+
+        This is the full path, which also handles challenges and pieces. The sender must be among `at_source`, the
+        members at the source address, unless that is None.
         """
         if not HEADER.size + TAG_BYTES <= len(datagram) <= MAX_DATAGRAM:
             return Dropped(DropReason.SHORT)
@@ -316,7 +331,11 @@ class Channel:
     def _dispatch(
         self, frame: Frame, sender: NodeId, boot: BootId, seq: int, body: bytes, now_ns: int
     ) -> Opened | Dropped:
-        """Handle an authentic `body` by its frame type. A message from an unknown boot id is dropped and challenged."""
+        """Handle a decrypted `body` by its `frame` type, and return its message, or a `Dropped` that may carry a reply.
+
+        Challenges, their answers and PAST notices yield no message. A message from an unknown boot id is dropped, and
+        its sender challenged.
+        """
         if frame is Frame.CHALLENGE:
             return self._answer_challenge(body)
         if frame is Frame.ANSWER:
@@ -348,7 +367,10 @@ class Channel:
         return challenge.datagram
 
     def _answer_challenge(self, body: bytes) -> Dropped:
-        """Handle a peer's challenge: reply with its nonce if it names this node and its current boot id."""
+        """Handle the `body` of a peer's challenge, and return a `Dropped`, since a challenge is no message.
+
+        Its reply is the answer with the challenge's nonce, if the challenge names this node and its current boot id.
+        """
         if len(body) != _CHALLENGE.size:
             return Dropped(DropReason.MALFORMED)
         node, boot, _ = _CHALLENGE.unpack(body)
@@ -356,7 +378,11 @@ class Channel:
         return Dropped(DropReason.CHALLENGE, self._seal(Frame.ANSWER, body) if is_for_me else None)
 
     def _accept_answer(self, sender: NodeId, boot: BootId, seq: int, body: bytes, now_ns: int) -> Dropped:
-        """Handle the answer to a challenge: begin a session with `sender` if it has returned the nonce in time."""
+        """Handle the answer `body` to a challenge: begin a session with `sender` if it has returned the nonce in time.
+
+        The session is with the boot id `boot`, and starts at the sequence number `seq`. Always returns a `Dropped`,
+        since an answer is no message.
+        """
         if len(body) != _CHALLENGE.size:
             return Dropped(DropReason.MALFORMED)
         node, named, nonce = _CHALLENGE.unpack(body)
@@ -370,9 +396,10 @@ class Channel:
         return Dropped(DropReason.ANSWER)
 
     def _drop_old_datagram(self, session: _Session, sender: NodeId, datagram: bytes, now_ns: int) -> Dropped:
-        """Drop a datagram with an old sequence number, and reply with a PAST notice if its sender is far behind.
+        """Return the `Dropped` for a datagram with an old sequence number, with a reply if its sender is far behind.
 
-        The notice goes out only once a second, because anybody can replay such a datagram.
+        The reply is a PAST notice, which tells a server that it was restored from a snapshot. It goes out only once a
+        second, because anybody can replay such a datagram.
         """
         _, key_id, _, _, _, _, seq = HEADER.unpack_from(datagram)
         if session.seq - seq < _LATE or now_ns < session.past_sent_ns + _PAST_EVERY_NS:
@@ -396,6 +423,9 @@ class Channel:
     def _decrypt(self, key_id: int, sender: NodeId, boot: BootId, seq: int, datagram: bytes) -> bytes | None:
         """Return the decrypted body of `datagram`; None if it is not authentic; b"" for a piece of an incomplete
         message.
+
+        The other arguments come from the datagram's header. After a success, the sender's cipher is cached with the
+        sequence number.
         """
         key = (key_id, sender, boot)
         cached = self._ciphers.get(key)

@@ -59,7 +59,10 @@ class EngineConfig:
 
     @classmethod
     def of(cls, config: FarmConfig, hash_key: bytes) -> Self:
-        """Extract the engine's part from the cluster configuration `config`."""
+        """Extract the engine's part from the cluster configuration `config`.
+
+        `hash_key`, the key that hashes clients to buckets, goes into the configuration's id and its placement.
+        """
         settings = Settings(
             me=config.me.id,
             role=config.me.role,

@@ -28,9 +28,10 @@ def fingerprint(config: FarmConfig) -> str:
 
 
 def check_change(before: FarmConfig, after: FarmConfig) -> None:
-    """Raise Refused if `after` can never replace `before`: the cluster is renamed, or `refuse_fixed_changes` objects.
+    """Raise Refused if the configuration `after` can never replace `before`.
 
-    Servers with different names of the farm do not hear each other.
+    That is so if it renames the cluster, since servers with different names of the cluster do not hear each other, or
+    if it changes a fixed setting of a module's mirror (see `refuse_fixed_changes`).
     """
     if after.farm != before.farm:
         raise FARM_RENAMED.error(farm=before.farm, new_name=after.farm)
