@@ -86,7 +86,10 @@ def mode_of(pin_dir: Path, ifindex: int) -> AttachMode | None:
 
 
 def reasons_against(facts: InterfaceFacts, pin_dir: Path, *, directed: bool) -> dict[AttachMode, str]:
-    """Return the attach modes that `auto` must skip on an interface, each with the reason."""
+    """Return the attach modes that `auto` must skip on the interface `facts`, each with the reason.
+
+    `directed` says that the filter must forward frames (delivery `directed`), which rules out tc with LRO.
+    """
     by_kind = {"veth": _VETH_DIRECTED if directed else _VETH, "bond": _BOND}
     reasons = {AttachMode.NATIVE: by_kind.get(facts.kind, facts.against_native)}
     if directed and facts.has_lro:
@@ -166,7 +169,11 @@ def _attach_in_best_mode(
     before: AttachMode | None,
     against: dict[AttachMode, str],
 ) -> AttachMode:
-    """Attach the filter in the best mode that works, and return that mode. Adds each refusal to `against`."""
+    """Attach the filter in the best mode that works (native, tc, then generic), and return that mode.
+
+    The modes in `against` are skipped, and each mode that the kernel refuses is added to it with the cause. `before` is
+    the mode of the present attachment, which is replaced; None if there is none.
+    """
     for mode in (AttachMode.NATIVE, AttachMode.TC):
         if mode in against:
             continue
@@ -183,7 +190,7 @@ def _attach_in_best_mode(
 def _attach_in_mode(
     programs: FilterPrograms, facts: InterfaceFacts, pin_dir: Path, before: AttachMode | None, mode: AttachMode
 ) -> None:
-    """Attach the filter to an interface in `mode`, and then remove its attachment in the mode `before`."""
+    """Attach the filter to an interface in `mode`, and then remove its attachment in the mode `before`, if any."""
     ifindex = facts.ifindex
     if mode is before and update(programs, pin_dir, ifindex):
         return
@@ -221,7 +228,10 @@ def _driver(facts: InterfaceFacts) -> str:
 
 
 def _explain_mode(facts: InterfaceFacts, wanted: AttachMode, mode: AttachMode, against: dict[AttachMode, str]) -> str:
-    """Return the explanation of why the filter is attached to an interface in `mode`."""
+    """Return the explanation of why the filter is attached to an interface in `mode`.
+
+    `wanted` is the configured mode, and `against` has the reason against each mode that was skipped or refused.
+    """
     if wanted is mode:
         return _CONFIGURED
     if mode is AttachMode.NATIVE:

@@ -28,7 +28,10 @@ def replace_list(table: Map, number: int, networks: Set[PackedNetwork]) -> None:
 def change_list(
     table: Map, number: int, added: Collection[PackedNetwork], removed: Collection[PackedNetwork] = ()
 ) -> None:
-    """Add the networks `added` to list `number` in the map `table`, and then delete the networks `removed`."""
+    """Add the networks `added` to list `number` in the map `table`, and delete the networks `removed`.
+
+    Adding comes first, unless so many are removed that the map may lack the room for both.
+    """
     steps = [(added, True), (removed, False)]
     if len(removed) > lib.FARM_BLOCKED_HOSTS - MAX_BLOCKED:  # The hash of hosts may lack the room for both.
         steps.reverse()
@@ -47,9 +50,10 @@ class KernelBlocks:
         self._stale_hints = 0
 
     def follow(self, blocked: Set[PackedNetwork], changed: Set[PackedNetwork], nodes: Set[PackedNetwork]) -> None:
-        """Write the `blocked` networks into the filter. Only those in `changed` differ from the previous call.
+        """Make the filter's block list equal to the networks `blocked`.
 
-        `nodes` are the cluster's own addresses, which are never refused.
+        `changed` are the networks that were added or removed since the previous call. Only those are written, except at
+        the first call and after a failure. `nodes` are the cluster's own addresses, which are never refused.
         """
         was_equal = self._is_equal
         if was_equal and not changed and nodes == self._nodes:

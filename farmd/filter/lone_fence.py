@@ -22,7 +22,11 @@ class LoneFence:
     """The fence of a node that has no filter. It stays attached when this process ends."""
 
     def __init__(self, pin_dir: Path, ifindexes: Collection[int]) -> None:
-        """Use the fence of the last run, or load one for these interfaces. Raises KernelError, OSError."""
+        """Reuse the fence that is pinned in `pin_dir`, or load a new one, for the interfaces `ifindexes`.
+
+        A filter that is pinned there is removed first. A newly loaded fence is attached only when an engine puts it in
+        place. Raises KernelError, OSError.
+        """
         if fence.filtered_ifindexes(pin_dir):
             purge(pin_dir)  # The filter of another delivery.
         bpffs.prepare(pin_dir)
@@ -37,7 +41,11 @@ class LoneFence:
         self.follow(ifindexes)
 
     def follow(self, ifindexes: Collection[int]) -> None:
-        """Fence exactly the interfaces `ifindexes` from now on. Raises KernelError, OSError."""
+        """Mark exactly the interfaces `ifindexes` for the fence, and detach it from those marked before.
+
+        The fence is attached to them at once, unless a new fence still waits for its engine. Raises KernelError,
+        OSError.
+        """
         fence.mark_fence_only(self._pin_dir, ifindexes)
         if waiting.newest_pin_dir(self._pin_dir) == self._pin_dir:
             with open_pin(Program, self._pin_dir / "fence") as program:

@@ -57,7 +57,10 @@ class TrafficMeter:
         return set(self._groups[0 : lib.farm_meter_active(self._meter, self._groups)])
 
     def wait_of(self, hash_key: bytes, connection: ClientConnection) -> ClientWait:
-        """Return whether the client of `connection` is waiting for an answer at this moment."""
+        """Return whether the client of `connection` waits for an answer now: surely, maybe, or not.
+
+        The result is UNKNOWN if the meter does not track the connection.
+        """
         if not (wait := self._find_entry(hash_key, connection)):
             return ClientWait.UNKNOWN
         state = wait.key.state

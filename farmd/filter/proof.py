@@ -57,7 +57,10 @@ class Proofs:
                 self._wire.sendto(_frame(peer, mac, _TYPE, _UNSTAMPED), (interface, _TYPE))
 
     def read_stamps(self) -> dict[str, bool]:
-        """Read the pending test frames. Return, for each interface that got any, whether the filter stamped one."""
+        """Read the test frames that have arrived, and return by interface name whether the filter has stamped any.
+
+        False means that frames came but passed the filter unseen. Interfaces without a frame are left out.
+        """
         stamped: dict[str, bool] = {}
         with suppress(BlockingIOError):
             for _ in range(_AT_ONCE):

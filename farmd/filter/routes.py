@@ -29,9 +29,10 @@ class KernelRoutes:
             self._routes, self._macs = routes.memory(), macs.memory()
 
     def write(self, group: int, owners: bytes, following: bytes) -> None:
-        """Write the forwarding targets of `group`: each bucket's owner, and its next holder after this node.
+        """Write the nodes to which the filter forwards the packets of each bucket of `group`.
 
-        Both are owner maps as in `farmd.model.cluster.buckets`.
+        `owners` has each bucket's owner, and `following` its next holder after this node. Both are owner maps as in
+        `farmd.model.cluster.buckets`, with one byte a bucket.
         """
         if not 0 <= group < int(lib.FARM_GROUPS) or len(owners) != BUCKETS or len(following) != BUCKETS:
             raise ValueError(f"no routes of a group: number {group}, {len(owners)} and {len(following)} buckets")

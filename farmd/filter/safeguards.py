@@ -91,7 +91,10 @@ class SafeguardCheck:
 
 
 def _fence_repairs(config: FarmConfig, ifindex: int) -> Iterator[None]:
-    """Reattach the fence and yield, twice: first in the usual place, then before all other programs."""
+    """Try two repairs of the fence on the interface `ifindex`, and yield after each, so that the caller can test it.
+
+    The first attaches the fence in the usual place, the second before all other programs. Errors are ignored.
+    """
     for put in (fence.attach_fence, fence.attach_fence_first):
         with suppress(KernelError), open_pin(Program, config.pin_dir / "fence") as program:
             put(program, ifindex, config.pin_dir)

@@ -28,7 +28,9 @@ ANYBODY = IPv6Address(0)
 
 
 def sessions_since(pin_dir: Path, since_ns: int) -> list[tuple[int, int]]:
-    """Return (group, bucket) for each session that the filter saw at `since_ns` (CLOCK_BOOTTIME) or later.
+    """Return (group, bucket) for each UDP or NAT session that the filter saw at `since_ns` or later.
+
+    The time is CLOCK_BOOTTIME.
 
     Raises KernelError if no filter is pinned in `pin_dir`.
     """
@@ -74,7 +76,9 @@ def record_nat_connections(
 
 
 def mark_half_open_elsewhere(sessions: Map, connections: Iterable[ClientConnection], now_ns: int) -> None:
-    """Make the filter drop `connections` for a while, because another node has answered their SYNs.
+    """Note in the filter's map `sessions` that another node has answered the SYNs of `connections`.
+
+    The filter then drops these connections for a while.
 
     Errors are ignored.
     """

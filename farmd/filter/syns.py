@@ -37,10 +37,11 @@ class KernelSyns:
         return int(lib.farm_first_syn(self._syns, max(0, since_ns)))
 
     def replay(self, bitmaps: tuple[int, ...], at: int, most: int) -> tuple[int, int]:
-        """Replay up to `most` buffered SYNs for the buckets in `bitmaps` (one per group), from number `at` on.
+        """Pass up to `most` buffered SYNs, from number `at` on, to this node's network stack.
 
-        Returns how many the stack took, and the number to go on from; 0: none is left. The filter's lease and bitmaps
-        decide once more for each. A SYN takes 20 to 40 us: the call answers it before it returns.
+        Only SYNs for the buckets in `bitmaps` (one per group) count. Returns (how many the stack took, the number to go
+        on from); the latter is 0 if none is left. The filter's lease and bitmaps decide once more for each. A SYN takes
+        20 to 40 us: the call answers it before it returns.
         """
         wanted = b"".join(map(bitmap_bytes, bitmaps)).ljust(_ROOM, b"\0")
         answered = ffi.new("uint32_t *")

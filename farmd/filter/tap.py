@@ -95,7 +95,10 @@ class Tap:
             raise
 
     def read(self, timeout_ms: int) -> list[Sample]:
-        """Return the frames that the filter has sampled, waiting up to `timeout_ms` for the first."""
+        """Return the frames that the filter has sampled, waiting up to `timeout_ms` for the first.
+
+        Each call also extends the sampling, which stops by itself `_WATCH_NS` after the last call.
+        """
         self._renew_watch()
         count = lib.farm_ring_read(self._ring, self._out, timeout_ms)
         if count < 0:
@@ -161,7 +164,10 @@ _SUPPRESSED_AT = int(ffi.offsetof("struct farm_watch", "suppressed"))
 
 
 def _lock(folder: int) -> None:
-    """Lock the pin directory's descriptor `folder`, so that one trace runs at a time. Refuses after `_LOCK_S`."""
+    """Lock the pin directory's descriptor `folder`, so that one trace runs at a time.
+
+    Raises Refused if another process still has the lock after `_LOCK_S`.
+    """
     deadline_s = time.monotonic() + _LOCK_S
     while time.monotonic() < deadline_s:
         with suppress(BlockingIOError):
