@@ -48,7 +48,10 @@ def _checks_of(supervisor: ModuleSupervisor) -> list[str]:
 
 
 async def _run_check(supervisor: ModuleSupervisor, check: str) -> CheckOutcome:
-    """Run a module's `check` once, and return its outcome. A module that does not serve reports its state."""
+    """Run a module's `check` once, within 30 s, and return its outcome.
+
+    If the check fails while the module does not serve, the outcome's message gives the module's state instead.
+    """
     name = supervisor.config.name
     try:
         async with asyncio.timeout(PROBE_S):

@@ -22,7 +22,11 @@ REPORTED_AFTER_S = 15.0
 
 
 def followed_by(module: ModuleConfig, modules: Sequence[ModuleConfig]) -> str:
-    """Return the name of the module that `module` follows; "" if there is none."""
+    """Return the name of the mirror module on whose primary `module` should run; "" if there is none.
+
+    That is the first mirror among `modules` that a `module` check of `module` waits for. Only a module with one owner
+    and `strict_scripts` follows another.
+    """
     # SafeKit's check asks the other module at an address, which may be another server's.
     if not (module.has_one_owner and module.strict_scripts):
         return ""
@@ -77,7 +81,10 @@ class Colocation:
 
 
 def _track_duration(since_s: float | None, now_s: float, *, holds: bool) -> tuple[float | None, float]:
-    """Return since when a condition has held and for how many seconds; (None, 0.0) if `holds` is False."""
+    """Return since when a condition has held and for how many seconds; (None, 0.0) if `holds` is False.
+
+    `since_s` is the first value of the previous call.
+    """
     if not holds:
         return None, 0.0
     return (now_s, 0.0) if since_s is None else (since_s, now_s - since_s)

@@ -52,7 +52,11 @@ class Due:
         return {name for verdict in self.verdicts if verdict.rule.action is self.action for name, _ in verdict.causes}
 
     def event_data(self, action: ModuleAction) -> dict[str, object]:
-        """Return an event's data for `action`: the label of the rule that calls for it, and that rule's causes."""
+        """Return an event's data for `action`: the label of the failover rule that calls for it, and that rule's
+        causes.
+
+        The result is empty if no rule calls for `action`.
+        """
         for verdict in self.verdicts:
             if verdict.rule.action is action:
                 return {
@@ -63,7 +67,10 @@ class Due:
 
 
 def failover_rules(config: ModuleConfig) -> tuple[FailoverRule, ...]:
-    """Return the module's own rules, then a default rule for each check, unless an own rule has the same label."""
+    """Return the module's own failover rules, then a default rule for each check that has an action.
+
+    A default rule is left out if an own rule has its label; all are left out if `default_rules` is off.
+    """
     own = parse_rules(config.failover)
     if not config.default_rules:
         return own
@@ -132,7 +139,7 @@ def _class_action(kind: CheckKind) -> ModuleAction:
 
 
 def _describe_causes(verdict: RuleVerdict, texts: dict[str, str]) -> str:
-    """Return why a rule fired, as text: its checks' messages, or else its resources' states."""
+    """Return why the rule of `verdict` fired: its checks' messages from `texts`, or else its resources' states."""
     messages = [texts.get(name) or f"{name} is {state}" for name, state in verdict.causes]
     return "; ".join(messages) or f"rule {verdict.rule.label} holds"
 

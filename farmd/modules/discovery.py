@@ -25,11 +25,10 @@ def outermost(folders: Sequence[str]) -> list[str]:
 def settings_to_mirror(
     unit: str, uid: int, places: Sequence[str], directories: Sequence[str], notes: list[str]
 ) -> list[str]:
-    """Return the settings folders at or right below `places` that the service's user `uid` owns.
+    """Return the settings folders at or right below `places` that `uid`, the user of the service `unit`, owns.
 
-    A note on whether each place is mirrored is appended to `notes`.
-
-    Such a service rewrites its settings, as Redis and OpenLDAP do.
+    Such a service rewrites its settings, as Redis and OpenLDAP do. Folders that overlap the mirrored `directories` are
+    left out, and for `uid` 0 the result is empty. A note on whether each place is mirrored is appended to `notes`.
     """
     places = [place for place in outermost(places) if not _is_inside(place, directories)]
     owned = [folder for place in places for folder in _owned_folders(Path(place), uid)] if uid else []
@@ -54,7 +53,10 @@ def _owned_folders(place: Path, uid: int) -> list[str]:
 
 
 async def written_folders(cgroup: str, directories: Sequence[str], local: Sequence[str]) -> list[str] | None:
-    """Return the folders outside `directories` in which `cgroup` has a file open for writing; None if unknown."""
+    """Return the folders outside `directories` in which `cgroup` has a file open for writing; None if unknown.
+
+    Paths that match `local` are meant to stay on one server, and are left out.
+    """
     scope = writes.WriteScope([cgroup], list(directories), [*local, *writes.ALWAYS_LOCAL])
     with suppress(FarmError, TimeoutError):
         if cgroup:
@@ -86,7 +88,11 @@ def data_notes(
 
 
 async def container_notes(unit: str, directories: Sequence[str], ports: Sequence[str]) -> list[str]:
-    """Return notes on the unit's containers. Raises Refused if one has a writable mount outside `directories`."""
+    """Return warnings about where the containers of `unit` keep data that the mirrored `directories` would miss.
+
+    `ports` are the module's ports, which help to find its containers. Raises Refused if a container has a writable
+    mount outside `directories`.
+    """
     owner = containers.ContainerOwner([unit], list(directories), [], list(ports))
     survey = await containers.require_mirrored_mounts(owner)
     notes = []

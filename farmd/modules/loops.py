@@ -22,7 +22,7 @@ class LoopCounter:
         return len(self._at)
 
     def is_used_up(self, now_s: float) -> bool:
-        """Return whether another recovery action would exceed `max_loop`."""
+        """Return whether another recovery action would exceed `max_loop`. Always False if `interval_s` is 0."""
         return self.interval_s != 0 and self.count(now_s) >= self.max_loop
 
     def allow(self, now_s: float) -> bool:

@@ -72,7 +72,10 @@ class Transition:
 
 
 def _stop_transition(source: ModuleState, target: ModuleState, action: str, *stops: str) -> Transition:
-    """Build the transition that stops a running application: the scripts `stops`, first gracefully, then by force."""
+    """Build the transition from `source` to `target` that stops a running application, for `action`.
+
+    It runs the scripts `stops` first gracefully, then by force, and then `poststop`.
+    """
     graceful = tuple(ScriptCall(name) for name in stops)
     forced = tuple(ScriptCall(name, force=True) for name in stops)
     between = ScriptCall("transition")
@@ -224,10 +227,10 @@ class ModuleMachine:
         self.state, self.wanted = ModuleState.WAIT, True
 
     def allow(self, allowed: bool, *, at_once: bool = False) -> list[ModuleCommand]:
-        """Set whether the application may run on this node. A stop for that reason does not count as a failure.
+        """Set whether the application may run on this node, and return the commands that start or stop it.
 
-        `at_once` says that the application is killed, mostly because its files are gone. It may have failed for that
-        reason, so the count of its failures is reset.
+        A stop for that reason does not count as a failure. `at_once` says that the application is killed, mostly
+        because its files are gone. It may have failed for that reason, so the count of its failures is reset.
         """
         if allowed is self.allowed:
             return []
@@ -239,20 +242,27 @@ class ModuleMachine:
         return self._advance()
 
     def start(self) -> list[ModuleCommand]:
-        """Handle a start request from an operator or at boot, and forget earlier failures."""
+        """Make running the module's goal, forget earlier failures, and return the commands to carry out.
+
+        This handles a start request from an operator or at boot.
+        """
         self._reset_failures()
         self.wanted, self.failure = True, ""
         return self._advance()
 
     def stop(self) -> list[ModuleCommand]:
-        """Handle an operator's stop request, and forget earlier failures."""
+        """Make stopping the module's goal at an operator's request, forget earlier failures, and
+        return the commands.
+        """
         self._reset_failures()
         self.wanted, self.failure = False, ""
         self._due = ModuleAction.NONE
         return self._advance()
 
     def command(self, action: ModuleAction) -> list[ModuleCommand]:
-        """Handle an operator's `restart` or `stopstart`, and forget earlier failures."""
+        """Schedule an operator's `action` (`restart` or `stopstart`), forget earlier failures, and
+        return the commands.
+        """
         self._reset_failures()
         self._schedule_action(action)
         return self._advance()
@@ -263,7 +273,11 @@ class ModuleMachine:
         self.left_ill, self._in_vain = False, 0
 
     def set_others_can_run(self, *, can: bool) -> list[ModuleCommand]:
-        """Record whether another node could run the application now or, in mode farm, serves its clients."""
+        """Record whether another node `can` run the application now or, in mode farm, serves its clients.
+
+        Return the commands that follow. If another node has become able, a pause between restarts ends. In mode farm, a
+        module that was stopped for too many failures starts again when no other node serves.
+        """
         before, self.others_can = self.others_can, can
         if can and not before:
             if self._is_farm:  # The fault may be over on all nodes, so the failures counted so far say little.
@@ -272,7 +286,9 @@ class ModuleMachine:
         return self.start() if self._is_farm and not can and self.gave_up else []
 
     def rested(self) -> list[ModuleCommand]:
-        """End the pause that a `Rest` command began, and let the application start again."""
+        """End the pause that a `Rest` command began, and return the commands that start the
+        application again, if any.
+        """
         self.rests_for = ""
         return self._advance()
 
@@ -286,15 +302,13 @@ class ModuleMachine:
         starts: bool = False,
         has_turn: bool = False,
     ) -> list[ModuleCommand]:
-        """Handle a failure by the recovery `action`, or stop the module for good after too many such actions.
+        """Handle a failure with `cause` by the recovery `action`, and return the commands to carry out.
 
-        The module is not stopped for that while `others_can` is False.
+        After too many such actions the module is stopped for good, unless `others_can` is False. Repeated failures may
+        add a pause before the restart. Does nothing if the module is not wanted.
 
         `may_stay_ill`: the application runs and gives bad answers. Then too many actions leave it running: the cause
-        may be a database, and the application recovers with it.
-
-        `starts`: the application did not even start.
-
+        may be a database, and the application recovers with it. `starts`: the application did not even start.
         `has_turn`: other nodes wait for the end of this restart, so it has no pause.
         """
         if action is ModuleAction.NONE or not self.wanted:
@@ -325,9 +339,11 @@ class ModuleMachine:
         return [Report(kind, f"{_VERBS[action]}: {cause}", cause), *rest, *self._advance()]
 
     def update_wait_cause(self, waits_for: str, now_s: float, *, unsure: bool) -> list[ModuleCommand]:
-        """Record the cause for which failover rules make the application wait ("" for none), and react to a change.
+        """Record in `waits_for` why failover rules make the application wait ("" if they do not), and return the
+        commands.
 
-        `unsure` is true while a check of such a rule is still `init`.
+        A new cause stops a running application, and its end lets the application start. `unsure` is true while a check
+        of such a rule has not answered yet, which also delays a start.
         """
         if (waits_for, unsure) == (self.waits_for, self.unsure):
             return []
@@ -338,7 +354,7 @@ class ModuleMachine:
         return self._advance()
 
     def finished(self, failure: str, now_s: float, *, is_lack: bool = False) -> list[ModuleCommand]:
-        """Complete the running transition after its scripts have ended, and take the next step.
+        """Complete the running transition after its scripts have ended, and return the commands for the next step.
 
         `failure` says what went wrong with a script that had to succeed, or is "". `is_lack` says that farmd had no
         process, descriptor or memory to run the script, which does not count against the application.
@@ -357,7 +373,10 @@ class ModuleMachine:
         return self._advance()
 
     def _retry_after_shortage(self, lack: str) -> list[ModuleCommand]:
-        """Stop a start that failed because farmd lacked a resource, and start again after a growing pause."""
+        """Return the commands that stop a failed start, and try again after a growing pause.
+
+        The start failed because farmd lacked a process, a descriptor or memory; `lack` is that error's text.
+        """
         self._in_vain = min(self._in_vain + 1, 10)
         self.rests_for = f"it is tried again and again: {lack}"
         self._schedule_action(ModuleAction.STOPSTART)
@@ -370,7 +389,10 @@ class ModuleMachine:
         self.left_ill, self.rests_for, self._in_vain = False, "", 0
 
     def _give_up(self, kind: str, text: str, cause: str) -> list[ModuleCommand]:
-        """Mark the module as stopped by the failure `text`, and return the event that reports the stop."""
+        """Mark the module as stopped by the failure `text`, and return the event of type `kind` that reports it.
+
+        `cause` is the part of `text` that gives the reason.
+        """
         self.wanted, self.failure = False, text
         self.has_failed_too_often = kind == ModuleEventType.GAVE_UP
         return [Report(kind, text, cause)]

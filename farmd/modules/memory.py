@@ -101,7 +101,10 @@ class MemoryFile:
         return f'sed -i \'s/"settled": true/"settled": false/\' {shlex.quote(str(self._folder))}/{_FILE}\n'
 
     def follow(self, machine: ModuleMachine, services: tuple[str, ...], since: str) -> None:
-        """Write the state of `machine` to the module's state file, if it has changed."""
+        """Write the state of `machine` to the module's state file, if it has changed. Does nothing while `is_held`.
+
+        `services` are the units that farmd has started, and `since` is when the application last started or stopped.
+        """
         if self.is_held:
             return
         previous = self.now
@@ -128,7 +131,7 @@ class MemoryFile:
             self.write(replace(self.now, displaced_in=boot_id()))
 
     def write(self, now: ModuleMemory) -> None:
-        """Save `now` as the module's state. It is kept in memory even if the file cannot be written."""
+        """Save `now` as the module's state. If the file cannot be written, complain, and keep the state in memory."""
         try:
             self._disk.do(lambda: save(self._folder, now))
         except FarmError as error:
@@ -136,7 +139,7 @@ class MemoryFile:
         self.now = now
 
     def close(self) -> None:
-        """Wait for the last write: a reload replaces this process, and its threads with it."""
+        """Wait up to 2 s for the state file's last write: a reload replaces this process, and its threads with it."""
         self._disk.finish(2.0)
 
 

@@ -23,14 +23,17 @@ class EmitWithCause(Protocol):
     """Records an event: its type, a text, and what stands after "because"."""
 
     def __call__(self, kind: str, text: str, cause: str = "", more: Mapping[str, object] | None = None) -> None:
-        """Record an event of type `kind`. `more` holds plain JSON values for the event's data. Never raises."""
+        """Record an event of type `kind` with the sentence `text`. Never raises.
+
+        `cause` is the part of `text` that gives the reason. `more` holds plain JSON values for the event's data.
+        """
 
 
 class GiveClients(Protocol):
     """Lets this node have the module's clients, or moves them off it, and gives the reason."""
 
     def __call__(self, serves: bool, reason: str, *, is_commanded: bool) -> None:
-        """Set whether this node `serves` the module's clients. Never raises.
+        """Set whether this node `serves` the module's clients, with the `reason` in words. Never raises.
 
         `is_commanded` says that the reason is neither a failure nor a failing check.
         """

@@ -42,7 +42,9 @@ class Placement:
         return False
 
     def note_health(self) -> None:
-        """React to a possible change of the application's state or of its checks' results."""
+        """React to a possible change of the application's state or of its checks' results. The base
+        class does nothing.
+        """
 
     def displayed_state(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
         """Return the state and readiness that operators see for the module, given those of its local application."""
@@ -57,8 +59,11 @@ class Placement:
         return False
 
     async def was_held(self, within_s: float) -> bool:
-        """Return whether farmd has held up the application's writes. A check that fails then does not count."""
+        """Return whether farmd has held up the application's writes within the last `within_s` seconds.
+
+        A check that fails then does not count. The base class always returns False.
+        """
         return False
 
     async def before_start(self) -> None:
-        """Prepare a start of the whole application. A FarmError fails that start."""
+        """Prepare a start of the whole application. A FarmError fails that start. The base class does nothing."""

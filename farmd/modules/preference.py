@@ -61,12 +61,19 @@ class Preference:
         self.is_sure = ResourceState.INIT not in states.values()
 
     def step_aside(self) -> None:
-        """Give up the module in favour of another node, without having been asked to."""
+        """Mark this node as giving the module up in favour of another node, without having been asked to.
+
+        `weight` then returns `STEP_DOWN`, which makes the module move.
+        """
         self.is_aside = True
         self._succeeded_s = None
 
     def follow(self, now_s: float, seen: OwnerSeen) -> None:
-        """Update `is_aside`: step aside when asked to, and come back when another node has taken over or none can."""
+        """Update `is_aside`, which says that this node makes way for another, from the cluster's state `seen`.
+
+        The module's owner makes way when its weight was set to `STEP_DOWN`. That ends when another node has taken over,
+        or none can. Does nothing without a lease.
+        """
         if not seen.has_lease:
             return
         if not seen.able - {seen.me}:
@@ -81,6 +88,7 @@ class Preference:
     def should_preempt(self, now_s: float, seen: OwnerSeen, *, is_steady: bool) -> bool:
         """Return whether this node should ask the module's owner to step down, because its own priority is higher.
 
+        That needs `failback`, and the priority must have been higher for the failback delay, which these calls time.
         `is_steady` says that this node has not just recovered.
         """
         if not (self._fails_back and self.is_sure and seen.me in seen.able - seen.owners):

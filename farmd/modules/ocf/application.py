@@ -68,7 +68,11 @@ class ApplicationAgents:
         return "; ".join(failures)
 
     async def stop_stray(self, agent: OcfAgent, is_forbidden: Callable[[], bool]) -> AgentEnd | None:
-        """Stop an OCF agent that runs on a standby. Return None instead if this node has begun to take over."""
+        """Stop the OCF `agent` that runs although this node is standby, and return the result of the stop.
+
+        `is_forbidden` is asked just before the stop whether the agent still must not run. If it returns False, as when
+        this node has begun to take over, do nothing and return None.
+        """
         async with self._turn:
             return await self._stop(agent) if is_forbidden() else None
 

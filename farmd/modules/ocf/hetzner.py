@@ -84,6 +84,11 @@ class _HetznerApi:
     """A client of Hetzner Cloud's API. It retries transient failures until the deadline, or at most `tries` times."""
 
     def __init__(self, endpoint: str, token_file: str, deadline_s: float, tries: int) -> None:
+        """Read the API token from `token_file`. Raises _AgentExit without a token, and ValueError for a bad `endpoint`.
+
+        `deadline_s` is the monotonic time at which retries end. `tries` limits the attempts of each request; 0: no
+        limit.
+        """
         self._url, self._deadline_s, self._tries = urlsplit(endpoint), deadline_s, tries
         if self._url.scheme not in ("http", "https") or not self._url.hostname or self._url.port == 0:
             raise ValueError(f'endpoint is not a URL such as "{_ENDPOINT}"')
@@ -149,7 +154,10 @@ class _FloatingIp:
     """One floating IP, as this server sees it."""
 
     def __init__(self, names: Mapping[str, str], action: str) -> None:
-        """Read the agent's parameters from the environment variables `names`. Raises ValueError for a wrong one."""
+        """Read the agent's parameters from the environment variables `names`. Raises ValueError for a wrong one.
+
+        For the OCF `action` "start", requests are retried until the timeout; for any other, they are tried twice.
+        """
         parameters = {name.removeprefix("OCF_RESKEY_"): names[name] for name in names if name.startswith("OCF_RESKEY_")}
         self._address = ip_address(parameters.get("ip", "").strip().partition("/")[0])
         node = parameters.get("CRM_meta_on_node") or os.uname().nodename
@@ -166,7 +174,9 @@ class _FloatingIp:
         self._file = Path(names.get("HA_RSCTMP", "/run/resource-agents"), f"hetzner-floating-ip-{key}")
 
     def start(self) -> None:
-        """Assign the floating IP to this server, and wait until Hetzner has done so."""
+        """Assign the floating IP to this server, unless it has it, and wait until Hetzner has done so. Raises
+        _AgentExit.
+        """
         ip, me = self._fetch_ip()
         if ip["server"] == me:
             return

@@ -81,9 +81,11 @@ def _print_line(line: bytes) -> None:
 
 
 def _wait_for_agent(agent: subprocess.Popen[bytes], output: _Output, timeout_s: float) -> int:
-    """Forward the agent's output until it exits or `timeout_s` is over, and return its exit status.
+    """Forward the output of `agent` until it exits, and return its exit status.
 
-    This does not wait for the end of the pipe: a daemon that the agent has started may keep it open for good.
+    After `timeout_s` its process group is killed, and the result is TIMED_OUT. "Not running" becomes an error if a tool
+    of the agent has failed. This does not wait for the end of the pipe: a daemon that the agent has started may keep it
+    open for good.
     """
     assert agent.stdout is not None
     pipes, deadline_s = [agent.stdout.fileno()], time.monotonic() + timeout_s
