@@ -75,12 +75,15 @@ class AllNodes(Placement, Controller):
 
     @property
     def is_usable(self) -> bool:
-        """Whether the application can serve as a last resort although checks fail: it listens, and lacks no part."""
+        """Whether the application may keep clients as a last resort when its checks fail on all nodes.
+
+        That needs `when_all_fail = "keep"` and several nodes, and an application that listens and lacks no part.
+        """
         return self._spreads and self._listens and not self._supervisor.checks.lacks_a_part()
 
     @property
     def is_dead(self) -> bool:
-        """Whether the application does not even listen, so that it is no last resort either."""
+        """Whether the application does not even listen, in a module that otherwise serves on when all nodes fail."""
         return self._spreads and not self._listens
 
     @property
@@ -93,8 +96,9 @@ class AllNodes(Placement, Controller):
         await self._proxies.before_start(self._supervisor.config.name)
 
     def note_health(self) -> None:
-        """Report whether this node stays a last resort despite failing checks, before the engine
-        hears that they fail.
+        """Tell `Eligibility` whether this node may keep clients despite the module's failing checks.
+
+        Called before the engine hears that they fail. Wakes this controller if the module's health has changed.
         """
         supervisor = self._supervisor
         runs = supervisor.machine.serves
@@ -108,9 +112,10 @@ class AllNodes(Placement, Controller):
             self.wake()
 
     async def step(self) -> StepResult:
-        """Compare the module's health here with the other nodes', to decide on restarts and on this node's weight.
+        """Compare the module's health here with the other nodes', to allow a restart and to limit this node's weight.
 
-        While the module is healthy, only news wakes this controller.
+        Nodes restart a failing application one at a time. While the module is healthy, only events wake this
+        controller.
         """
         supervisor = self._supervisor
         if self._is_unwell():
@@ -159,7 +164,9 @@ class AllNodes(Placement, Controller):
             self._spared_until_s = min(loop.time() + _RECOVERY_S, self._silent_since_s + limit_s)
 
     def _recheck(self, now: Snapshot) -> None:
-        """Run the checks at once when the module fails or recovers on a peer.
+        """Run the module's checks at once if the cluster's snapshot `now` shows a new failure or recovery on a peer.
+
+        Does nothing unless the module serves on when all nodes fail.
 
         Otherwise the last node to fail, or the first to recover, would get all clients.
         """
@@ -176,7 +183,8 @@ class AllNodes(Placement, Controller):
     def _decide_restart(self, serving: frozenset[NodeId], out: frozenset[NodeId], *, is_well_elsewhere: bool) -> None:
         """Decide whether this node may restart the application now, so that the nodes restart one at a time.
 
-        `serving` are the nodes that have clients, and `out` those that the view marks unavailable.
+        The result is stored in `_turn`. `serving` are the nodes that have clients, and `out` those that the view marks
+        unavailable. Unless the module `is_well_elsewhere`, an application that still answers is not restarted.
         """
         now_s = asyncio.get_running_loop().time()
         self._has_share = self._config.me.id in serving
@@ -188,7 +196,10 @@ class AllNodes(Placement, Controller):
         self._turn = self._turns.decide(now_s, is_due=is_due, hangs=supervisor.checks.times_out())
 
     def _limit_weight(self, now: Snapshot) -> None:
-        """Limit this node's weight to the lowest percentage that a check asks for."""
+        """Limit this node's weight to the lowest percentage that one of the module's checks asks for.
+
+        0 % counts as 1 % while the cluster's snapshot `now` shows that no other node would serve.
+        """
         percent, check = self._supervisor.checks.lowest_percentage()
         limit = WeightLimit(percent or int(self._is_needed(now)), f"check {check} asks for {percent} %")
         self._weights.limit(self._group, "check", limit)
