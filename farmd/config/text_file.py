@@ -87,7 +87,10 @@ def encoding_of(data: bytes) -> str:
 
 
 def odd_character(text: str, *, typographic: bool = True) -> str:
-    """Describe the first character of `text` that is invisible, or a typographic quote or dash; "" if there is none."""
+    """Describe the first invisible character in `text`, for a message; "" if there is none.
+
+    With `typographic`, typographic quotes and dashes count, too.
+    """
     for match in _NOT_PLAIN.finditer(text):
         char = match[0]
         name = f"U+{ord(char):04X} ({unicodedata.name(char, 'control character').lower()})"

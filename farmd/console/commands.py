@@ -223,8 +223,9 @@ def _alone_question(seen: Seen, member: MemberData, __: Mapping[str, str]) -> Co
 
 
 def _weight_question(seen: Seen, member: MemberData, given: Mapping[str, str]) -> CommandQuestion:
-    """Build the confirmation page for changing the weight of `member`. Raise FarmError if `given`
-    has an invalid one.
+    """Build the confirmation page for changing the weight of the node `member`.
+
+    `given["weight"]` is the new weight, by default the current one. Raises FarmError if it is invalid.
     """
     name = member["name"]
     old = max((part["weight"] for part in member["groups"]), default=100)
@@ -361,9 +362,10 @@ def _mirror_question(seen: Seen, what: str, name: str, node: str) -> CommandQues
 
 
 def _compare_question(seen: Seen, what: str, name: str, given: Mapping[str, str]) -> CommandQuestion:
-    """Build the confirmation page for comparing the replicas of the mirror `name`, or with `mend` repairing them.
+    """Build the confirmation page for comparing the replicas of the mirror `name`; if `what` is "mend", for a repair.
 
-    Raises FarmError unless they are in sync.
+    `given`, the request's parameters, decides whether the browser returns to a mirror's page or a module's. Raises
+    FarmError unless the replicas are in sync.
     """
     replicas = replica_pair(seen, name)
     if replicas is None or not replicas.in_sync:
@@ -378,16 +380,19 @@ def _compare_question(seen: Seen, what: str, name: str, given: Mapping[str, str]
 
 
 def scheduled_call(title: str, calls: Sequence[Call], at: str) -> Call:
-    """Return the API call that makes this node send all `calls` later, at the time `at`, such as `02:00`."""
+    """Return the API call that makes this node send all `calls` later, at the time `at`, such as `02:00`.
+
+    `title` describes the planned command to people.
+    """
     requests = [{"method": call.method, "path": call.path, "body": dict(call.body)} for call in calls]
     return Call("POST", "/v1/planned", {"at": at, "what": title.rstrip("?"), "calls": requests})
 
 
 def loss_of(error: FarmError, replicas: ReplicaPair | None) -> tuple[str, FarmError]:
-    """Return the kind of data loss that the user could accept to overcome `error`, and the error worded for the
-    console.
+    """Return the kind of data loss that the user could accept to overcome `error`, and the error to show.
 
-    The kind is "" if accepting a loss would not help.
+    The error is reworded for the console, and names the mirror of `replicas`. Returns "" and `error` itself if
+    accepting a loss would not help, or `replicas` is None.
     """
     if not error.accept or replicas is None:
         return "", error
@@ -396,7 +401,10 @@ def loss_of(error: FarmError, replicas: ReplicaPair | None) -> tuple[str, FarmEr
 
 
 def with_prediction(seen: Seen, asked: CommandQuestion, preview: Preview, predicted: PredictionData) -> CommandQuestion:
-    """Return the question `asked` with each node's share of the first group's clients, before and after the command."""
+    """Return the confirmation page `asked` with each node's share of the first group's clients, before and after.
+
+    The shares afterwards come from farmd's prediction `predicted`; `preview` may replace the changed node's cell.
+    """
     group = next((group for group in seen.status["groups"] if seen.rules(group)), "")
     now = {member["name"]: part["effective_weight"] for member in seen.living if (part := group_share(member, group))}
     after = zip(seen.nodes, _shares(seen, predicted["weights"].get(group, {})), strict=True)

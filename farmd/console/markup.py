@@ -32,8 +32,9 @@ class ProseTemplate(Template):
 
 
 def _as_code(match: re.Match[str]) -> str:
-    """Return the HTML for a match of `_CODE`: words in backticks become `<code>`, and a link if
-    they name a help topic.
+    """Return the HTML for a match of `_CODE`: words in backticks become `<code>`, linked if they name a help topic.
+
+    Tags and preformatted text stay as they are.
     """
     if (words := match[3]) is None:
         return match[0].replace("`", "") if match[1] == "title" else match[0]

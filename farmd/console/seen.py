@@ -159,8 +159,10 @@ class Seen:
         return status is None or status["lease"]["valid"]
 
     def sentence(self, text: str, *names: str) -> str:
-        """Capitalize `text` as a sentence, unless it begins with one of `names`, a name in the cluster, or a file's
-        name.
+        """Return `text` with a capital first letter, unless its first word is a name that must keep its spelling.
+
+        Such names are `names`, those of the cluster's nodes, modules, groups, rules and mirrors, and those of programs
+        and files.
         """
         first = re.match(r"[\w.-]*", text)
         word = first[0] if first else ""

@@ -95,7 +95,10 @@ def read_apache(file: Path, root: Path, environment: Mapping[str, str] | None = 
 
 
 def _add_main_site(outline: WebOutline, main: VirtualHost) -> None:
-    """Add the main server, which answers on the ports that have no virtual host."""
+    """Add Apache's `main` server to the sites of `outline`, with only the ports that have no virtual host.
+
+    Adds nothing if no port is left.
+    """
     taken = {listener.port for site in outline.sites for listener in site.listeners if not listener.address}
     listeners = main.listeners or ([] if outline.sites else [SiteListener("", 0)])
     main.listeners = [listener for listener in listeners if taken.isdisjoint((0, listener.port))]
@@ -104,8 +107,9 @@ def _add_main_site(outline: WebOutline, main: VirtualHost) -> None:
 
 
 def _log_target(target: str, root: Path) -> str:
-    """Return the absolute path of the file that Apache's log `target` writes; a pipe to no fixed
-    file stays as it is.
+    """Return the absolute path of the file that Apache's log `target` writes, with relative paths starting at `root`.
+
+    A pipe that writes to no fixed file is returned as it is.
     """
     if not target.startswith("|"):
         return absolute(target, root)
@@ -117,16 +121,15 @@ class _ApacheFiles:
     """Follows Include, Define and ServerRoot, which take effect while the files are read."""
 
     def __init__(self, root: Path, environment: Mapping[str, str]) -> None:
+        """Start with `root` as ServerRoot, and with the variables of `environment` defined."""
         self.root = root
         self._defined = dict(environment)
 
     def directives(self, pattern: Path, parents: tuple[str, ...]) -> Iterator[tuple[str, list[str]]]:
-        """Yield the lower-case name and the arguments of each directive in the files of `pattern`, and in their
-        includes.
+        """Yield (lower-case name, arguments) for each directive in the files of `pattern` and in their includes.
 
-        Define and ServerRoot are applied, not yielded. `parents` are the files that are being included already.
-
-        Before the directives of included files comes `include`, with their absolute pattern.
+        Define and ServerRoot are applied, not yielded. `parents` are the files that are being included already, which
+        are skipped. Before the directives of included files comes `include`, with their absolute pattern.
         """
         for path, text in read_included(self.root / pattern, parents):
             for line in text.replace("\\\n", "").split("\n"):

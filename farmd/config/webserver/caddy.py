@@ -15,9 +15,7 @@ _PRIVATE_ENDS = (".localhost", ".local", ".internal", ".home.arpa")
 
 
 def read_caddy(config: _Table) -> WebOutline:
-    """Return the outline of Caddy's JSON `config`. Each route of a server is a site, as each Caddyfile block becomes
-    one.
-    """
+    """Return the outline of Caddy's JSON `config`, with one site for each route, as for each Caddyfile block."""
     outline = WebOutline()
     http, tls = (config.get("apps", {}).get(name, {}) for name in ("http", "tls"))
     outline.certificates = [file["certificate"] for file in tls.get("certificates", {}).get("load_files", ())]
@@ -38,7 +36,10 @@ def read_caddy(config: _Table) -> WebOutline:
 
 
 def _handlers(routes: Sequence[_Table], path: str = "/") -> Iterator[tuple[str, _Table]]:
-    """Yield each handler, with the beginning of the URL paths that reach it."""
+    """Yield (URL path prefix, handler) for each handler in Caddy's `routes`, also the nested ones.
+
+    `path` is the prefix of a route that matches no path of its own.
+    """
     for route in routes:
         patterns = [pattern for match in route.get("match", ()) for pattern in match.get("path", ())]
         route_path = next((pattern.partition("*")[0] for pattern in patterns if pattern.startswith("/")), path)
@@ -48,9 +49,7 @@ def _handlers(routes: Sequence[_Table], path: str = "/") -> Iterator[tuple[str, 
 
 
 def _add_handler(outline: WebOutline, site: VirtualHost, path: str, handler: _Table) -> None:
-    """Record the document root or the proxy backends of a Caddy `handler` for the URL `path` in
-    `site` and `outline`.
-    """
+    """Record the document root or the backends of a Caddy `handler` for the URL `path` in `site` and `outline`."""
     root = handler.get("root", "") if handler.get("handler") in ("vars", "file_server") else ""
     if root.startswith("/") and "{" not in root and not path.startswith("/.well-known/"):
         if path == "/" and not site.root:

@@ -42,7 +42,10 @@ _Block = list[_NginxDirective]
 
 
 def read_nginx(file: Path, build: NginxBuild | None = None) -> WebOutline:
-    """Return the outline of the configuration that begins in `file`. Raises OSError."""
+    """Return the outline of the nginx configuration that begins in `file`. Raises OSError.
+
+    `build` has the paths that were compiled into nginx; None means the usual ones.
+    """
     build = build or NginxBuild()
     main = list(_parse_files(file, file.parent, ()))
     http = [inner for outer in main if outer.name == "http" for inner in outer.block]
@@ -78,7 +81,11 @@ def _tells_own_scheme(server: _Block, http: _Block) -> bool:
 
 
 def _site(server: _Block, main_logs: list[list[str]], main_root: list[list[str]], prefix: Path) -> VirtualHost:
-    """Convert an nginx `server` block to a site. `main_logs` and `main_root` are inherited from the `http` block."""
+    """Convert an nginx `server` block to a site. Relative paths start at `prefix`.
+
+    `main_logs` and `main_root` are the arguments of `access_log` and `root` in the `http` block, which the site
+    inherits.
+    """
     site = VirtualHost([name.lower() for words in _direct_arguments(server, "server_name") for name in words])
     for place, *options in _direct_arguments(server, "listen") or [["80"]]:
         if "quic" not in options:
@@ -191,7 +198,10 @@ def _end_of_lua(text: str, start: int) -> int:
 
 
 def _parse_block(tokens: Iterator[str], folder: Path, parents: tuple[str, ...]) -> Iterator[_NginxDirective]:
-    """Parse `tokens` up to the closing brace, and yield the directives, with those of included files in their place."""
+    """Parse `tokens` up to the closing brace, and yield the directives, with those of included files in their place.
+
+    Relative includes start at `folder`. `parents` are the files that are being included already, which are skipped.
+    """
     words: list[str] = []
     for token in tokens:
         if token == "}":

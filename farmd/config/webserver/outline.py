@@ -84,8 +84,10 @@ class VirtualHost:
         return any(fnmatchcase(host, f"*{name}" if name.startswith(".") else name) for name in self.names)
 
     def add_listener(self, place: str, usual_port: int, *, needs_proxy_header: bool = False) -> None:
-        """Add a listener for `place`: an address, a port, or both. `usual_port` is the default; a Unix socket is
-        skipped.
+        """Add a listener for `place`: an address, a port, or both. A Unix socket or a duplicate is skipped.
+
+        `usual_port` is the port if `place` names none. `needs_proxy_header` says that the listener speaks the PROXY
+        protocol.
         """
         if parts := _PLACE.fullmatch(f"*:{place}" if place.isdecimal() else place):
             address = parts[1].strip("[]")
@@ -122,7 +124,10 @@ class WebOutline:
 
 
 def read_included(pattern: Path, parents: Sequence[str]) -> Iterator[tuple[str, str]]:
-    """Yield the real path and the text of each file that `pattern` names, except `parents`. Raises OSError."""
+    """Yield the real path and the text of each file that the glob `pattern` matches, also in matching folders.
+
+    `parents`, the real paths that are being included already, are skipped. Raises OSError.
+    """
     for path in map(os.path.realpath, sorted(glob(str(pattern)))):
         if path in parents:
             continue
@@ -138,7 +143,5 @@ def unquoted(word: str) -> str:
 
 
 def absolute(path: str, folder: Path) -> str:
-    """Return the configuration's `path` as an absolute one, relative to `folder`. One that begins with a variable
-    stays.
-    """
+    """Return `path` as an absolute path, starting at `folder` if it is relative; unchanged if it begins with `$`."""
     return path if path.startswith("$") else os.path.normpath(folder / re.sub("^/+", "/", path))
