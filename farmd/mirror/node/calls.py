@@ -119,7 +119,7 @@ class AgentCalls:
         self._tasks.start(self._hand_over(force=isinstance(question, AskHandover)))
 
     async def _hand_over(self, *, force: bool) -> None:
-        """Hand over at the peer's request.
+        """Hand the primary role over to the peer, which has asked for it. A refusal is ignored: the peer asks again.
 
         With `force`, hand over even if programs use the files. The peer asks for that if clients reach only the peer,
         and this node's farmd has not answered its request to end the application.
@@ -132,7 +132,11 @@ class AgentCalls:
             await self._carry_out("swap", VerbOptions(force=force, lossless=True))
 
     async def _carry_out(self, verb: str, body: VerbOptions, until_s: float = math.inf) -> Message:
-        """Carry out the mirror command `verb` with the options `body`, and return its answer. Raises FarmError."""
+        """Carry out the mirror command `verb` with the options `body`, and return its answer. Raises FarmError.
+
+        `until_s` is the monotonic time at which the caller stops waiting. A request to the state machine that is not
+        prepared by then raises TimedOut instead of being made.
+        """
         if verb in ("swap", "verify", "diff"):
             await self._agent.primary.refuse_if_moved()  # The agent's own check runs only once a second.
         if verb in ("verify", "diff"):
@@ -160,7 +164,10 @@ class AgentCalls:
         return await self._change(verb, body) or await self._give_to_core(verb, body, until_s)
 
     async def _change(self, verb: str, body: VerbOptions) -> Message | None:
-        """Carry out `verb` if it is a step of `farmctl module change`, and return its answer; otherwise return None."""
+        """Carry out `verb` if it is a step of `farmctl module change`, and return its answer; otherwise return None.
+
+        The steps are `check-change`, `grow` with `body.image_bytes`, and `stop` with `body.alone`.
+        """
         if verb == "check-change":
             await changing.refuse_without_arbiter(self._agent)
         elif verb == "grow" and body.image_bytes is not None:
@@ -173,7 +180,11 @@ class AgentCalls:
         return {"text": "done"}
 
     async def _give_to_core(self, verb: str, body: VerbOptions, until_s: float) -> Message:
-        """Check the request, and have the core carry it out. After `until_s` its caller is gone: raise TimedOut."""
+        """Check the command `verb` with the options `body`, have the state machine carry it out, and return the answer.
+
+        `verb` is promote, demote, swap, stop or resync. Raises FarmError if it is refused. If the checks last beyond
+        the monotonic time `until_s`, the caller is gone: TimedOut is raised, and the request is not made.
+        """
         agent, request = self._agent, self._request_for(verb, body)
         if isinstance(request, Demote | Stop):
             await self._refuse_if_nobody_would_serve(verb, body)
@@ -211,7 +222,11 @@ class AgentCalls:
         return {"text": done}
 
     async def _with_last_write(self, refusal: Refused) -> FarmError:
-        """Add the age of this replica to a refusal that says it is stale: generations do not tell how much is lost."""
+        """Return `refusal`, with the time of this replica's last write added if it says that the replica is stale.
+
+        Generations do not tell how much is lost. The time is left out if the search for it fails, or takes over
+        `_SEARCH_S`.
+        """
         if not REPLICA_STALE.matches(refusal):
             return refusal
         agent, generation = self._agent, self._agent.core.record.generation
@@ -248,7 +263,12 @@ class AgentCalls:
             await agent.failover.refuse_stop()
 
     async def _prepare_promotion(self, request: Promote, *, force: bool) -> Promote:
-        """Run the checks and preparations for a promotion, and return the completed `request`. Raises FarmError."""
+        """Check that this node may be promoted, prepare its replica, and return `request` for the state machine.
+
+        A first promotion in image mode moves the files into the image, and one that accepts a stale replica restores
+        its snapshot. `force` allows an empty replica as the first content. The result says whether a snapshot exists,
+        and whether a verify doubts this replica. Raises FarmError.
+        """
         agent = self._agent
         if (silence := agent.questions.error_while_claiming()) is not None:
             raise silence
@@ -300,7 +320,10 @@ class AgentCalls:
         return {"why": why, "promotion_advice": PromotionAdvice.NONE}
 
     async def _wait_for_first_hello(self) -> None:
-        """Give a new agent time to connect: only the peer can say whether its replica is newer, or was unguarded."""
+        """Wait until the peer's Hello has arrived, but no longer than three seconds after the agent's start.
+
+        Only the peer can say whether its replica is newer, or was unguarded.
+        """
         while time.monotonic() < self._peer_deadline_s:
             if self._agent.peer.hello is not None:
                 return
@@ -346,7 +369,10 @@ class AgentCalls:
         raise NO_SUCH_MIRROR_COMMAND.error(verb=verb, known=_DONE)
 
     def _refuse_if_in_use(self, verb: str, until_s: float) -> None:
-        """Raise Refused if programs or loop devices use the directory, which is about to be unmounted."""
+        """Raise Refused about the command `verb` if programs or loop devices use the mounted directory.
+
+        Raises TimedOut if the search lasts beyond the monotonic time `until_s`.
+        """
         agent, folder = self._agent, self._agent.folder.resolve()
         if agent.primary.is_mounted and (cause := who_uses(agent.config, folder, agent.files.image, until_s)):
             raise DIRECTORY_IN_USE.error(verb=verb, cause=cause)

@@ -47,8 +47,8 @@ class Arbiter(Protocol):
     async def claim(self, claim: Claim, requested: bool) -> RegisterAnswer:
         """Ask the arbiter to grant `claim`, and return its answer.
 
-        `requested` says that the claim comes from a request to promote. Only the arbiter `operator` heeds that: see
-        `decide_by_operator`.
+        `requested` says that the claim carries out a request to promote, or the peer's handover. Only the arbiter
+        `operator` heeds that: see `decide_by_operator`.
         """
 
     async def read(self) -> Register:
@@ -72,7 +72,7 @@ class OperatorArbiter:
     async def claim(self, claim: Claim, requested: bool) -> RegisterAnswer:
         """Decide on `claim` by the rules of `decide_by_operator`, and write the local register if it is granted.
 
-        `requested` says that the claim comes from a request to promote.
+        `requested` says that the claim carries out a request to promote, or the peer's handover.
         """
         answer = decide_by_operator(self._read(), claim, self._me, requested=requested)
         if answer.granted:

@@ -84,9 +84,10 @@ class FailoverCheck:
     # ---- reading and reporting ----
 
     async def read(self) -> Register | None:
-        """Read the register. If a fault appears, changes or ends, notify the peer.
+        """Read the register at the arbiter, and return it; None if that fails or takes over `_READ_S`.
 
-        None: the reading failed or took too long, or the arbiter is `operator`.
+        The result is also None for the arbiter `operator`. If a fault appears, changes or ends with this reading, the
+        peer is notified.
         """
         arbiter = self._agent.arbiter
         self._readings = {asked: task for asked, task in self._readings.items() if not task.done()}
@@ -144,7 +145,11 @@ class FailoverCheck:
             self.notify_peer()
 
     def notify_peer(self, *, asks: int = 0, answers: int = 0) -> None:
-        """Send the peer this node's settings and faults."""
+        """Send the peer this node's `arbiter` and `ack` settings, and the faults that would keep it from taking over.
+
+        A non-zero `asks` is the number of a question that the peer must answer after a fresh reading of the register.
+        `answers` is the number of the peer's question that this message answers.
+        """
         agent, config = self._agent, self._agent.config
         if not (agent.hanging_disk or agent.receiver_hang):  # On a hanging disk the check would block.
             with suppress(OSError):  # If the check fails, as for lack of descriptors, its last result stands.
@@ -155,7 +160,11 @@ class FailoverCheck:
         )
 
     def _on_peer_report(self, message: FailoverReadiness) -> None:
-        """Store the peer's report on its readiness for a failover, and answer if it asks for ours."""
+        """Store the peer's report on its readiness for a failover, and start an answer if it asks for one.
+
+        The state machine is told if the peer's disk has become unwritable or writable. If the paired peer uses the same
+        arbiter, that no longer counts as a former one.
+        """
         if message.is_unwritable != self._heard.is_unwritable:
             self._agent.post(PeerUnwritable(message.is_unwritable))
         self._heard, self._heard_in_session = message, self._agent.peer.session
@@ -173,9 +182,9 @@ class FailoverCheck:
         self.notify_peer(answers=question)
 
     async def _ask(self) -> bool:
-        """Have the peer read the register now. Returns False if no answer comes.
+        """Ask the peer to read the register now, and wait for its report. Return False if none comes in time.
 
-        Returns True without asking if the peer is lost, or has sent no `register` yet.
+        Returns True without asking if the peer is not connected, or has sent no report over this connection yet.
         """
         if not self._current_peer_report.ack:
             return True
@@ -251,7 +260,11 @@ class FailoverCheck:
         return ". Also, ".join(reasons)
 
     async def refuse_swap(self) -> None:
-        """Raise Refused if a promotion of the peer would fail. Whether this node reaches the arbiter is ignored."""
+        """Ask the peer whether it could become primary, and raise Refused if it could not or does not answer.
+
+        It could not if its file system takes no changes, or the arbiter would not grant its claim. Nothing is raised if
+        no peer is connected. Whether this node reaches the arbiter is ignored.
+        """
         if not await self._ask():
             raise PEER_DOES_NOT_SAY.error(peer=self._peer)
         if self.is_peer_replica_unwritable:
@@ -260,7 +273,10 @@ class FailoverCheck:
             raise PEER_LACKS_ARBITER.error(cause=self.peer_fault)
 
     async def refuse_stop(self) -> None:
-        """Raise Refused if the primary could not go on without this node."""
+        """Raise Refused if the peer reports a fault with the arbiter, so that as primary it could not go on alone.
+
+        The peer is asked for a fresh report first, unless its arbiter is `operator`.
+        """
         if self.peer_arbiter != _OPERATOR:
             await self._ask()
         if self.peer_fault:
@@ -316,7 +332,8 @@ class FailoverCheck:
     def _doubt_by_arbiters(self, peer_served_last: bool) -> str:
         """Return why this replica may be stale after a change to `operator` or back to a former arbiter; otherwise "".
 
-        Such a register names this replica, whatever the peer has done meanwhile. A new arbiter denies the claim itself.
+        `peer_served_last` says that the peer was the last primary in this node's history. The register of such an
+        arbiter names this replica, whatever the peer has done meanwhile. A new arbiter denies the claim itself.
         """
         arbiter, peer_hello, own_generation = (
             self._agent.config.arbiter,

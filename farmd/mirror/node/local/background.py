@@ -14,6 +14,7 @@ class Background:
     """Runs one kind of work in a thread, one job at a time."""
 
     def __init__(self, what: str, send: Callable[[WorkerEvent], None]) -> None:
+        """Create an idle runner. `what` names the work in errors, and `send` gets the event that ends each job."""
         self._what, self._send = what, send
         self._thread: threading.Thread | None = None
         self.is_over = True
@@ -24,9 +25,9 @@ class Background:
         """
 
     def begin(self, work: Callable[..., WorkerEvent], *fds: int) -> None:
-        """Start `work`, which returns the event that reports its end. Raises ValueError if work is running.
+        """Start `work` in a thread, with copies of the descriptors `fds` as its arguments, which it must close.
 
-        `work` gets a copy of each descriptor, and closes it.
+        `work` returns the event that is then sent to report its end. Raises ValueError if the last job still runs.
         """
         if not self.is_over:
             raise ValueError(f"{self._what} is already running")

@@ -168,9 +168,10 @@ class SpareChild:
             self.prepare()
 
     async def take_last(self) -> ChildProcess:
-        """Return the spare child, or a new one if there is none. Raises KernelError.
+        """Return the spare child process, or a new one if there is none, without starting another spare.
 
-        This is for a primary: it needs no other child, whose start would only compete with the application's.
+        This is for a primary: it needs no other child, whose start would only compete with the application's. Raises
+        KernelError.
         """
         spare, self._next = self._next, None
         try:

@@ -62,7 +62,8 @@ class ClonePace:
     def wrote(self, fd: int, length: int) -> None:
         """Start flushing the `length` bytes just written to `fd`, and pause so that the disk is idle half of the time.
 
-        A promotion syncs the whole file system, so it would wait for all of the clone that is only in memory.
+        The pause comes after every `_FLUSH_BYTES`, and nothing is done while `is_hurried`. A promotion syncs the whole
+        file system, so it would wait for all of the clone that is only in memory.
         """
         if self.is_hurried:
             return
@@ -92,9 +93,11 @@ class DirectoryClone:
         self.needs_bytes = 0 if self.shares else sum(status.st_blocks * 512 for _, status in self._walk())
 
     def note_written(self, pieces: Iterable[int], until_ns: int) -> None:
-        """Limit the next round to the given `pieces` (ranges of `PIECE_BYTES`) of each file that is already cloned.
+        """Limit the next `copy_changes` to the numbered `pieces`, of `PIECE_BYTES` each, in files that are already
+        cloned.
 
-        They must cover all writes to any file between the previous call's `until_ns` and this one's.
+        `until_ns` is a Unix time. The pieces must cover all writes to any file between the previous call's `until_ns`
+        and this one's.
         """
         self._written = sorted(pieces)
         self._written_until_ns = until_ns
@@ -147,9 +150,10 @@ class DirectoryClone:
             return scoped(open_below(root, os.fsencode(path or "."), os.O_RDONLY | os.O_DIRECTORY))
 
     def _read(self, path: str, about: os.stat_result) -> bytes | OpenFd[int] | None:
-        """Return the target of a symlink, or open a regular file and return its descriptor.
+        """Return the target of the source's symlink `path`, or the open descriptor of its regular file `path`.
 
-        None: the name is gone, has changed its type, or is neither of these, such as a pipe.
+        `about` is the status that the name had when it was listed. The result is None if it is gone, has changed its
+        type, or is neither of these, such as a pipe.
         """
         above, name = os.path.split(os.fsencode(path))
         with SuppressGone(errno.EINVAL, errno.EXDEV), self._folder(os.fsdecode(above)) as folder:
@@ -159,8 +163,10 @@ class DirectoryClone:
         return None
 
     def _copy(self, path: str, about: os.stat_result, *, is_new: bool) -> bool:
-        """Copy the file, folder or symlink `path` into the clone. Return False if it was replaced
-        or cannot be copied.
+        """Copy the file, folder or symlink `path`, whose status is `about`, into the clone, with owner and attributes.
+
+        With `is_new`, whatever the clone has under that name is deleted first. Returns False if the name was replaced
+        meanwhile, or is of a kind that cannot be copied, such as a socket.
         """
         target = self.place / path
         if is_new and path:
@@ -204,7 +210,10 @@ class DirectoryClone:
                     self.pace.wrote(new, length)
 
     def _changed(self, old: int, new: int, size: int, pieces: Sequence[int]) -> Iterator[Range]:
-        """Yield the ranges in which `old` may differ from its earlier copy."""
+        """Yield the byte ranges in which the open source file `old`, of `size` bytes, may differ from its copy `new`.
+
+        These are the written `pieces`, and what a truncation may have changed.
+        """
         yield from _piece_ranges(pieces, size)
         # No piece tells that a file was cut and has grown again. That leaves a hole, and zeros just before it.
         for filled, holes in split_data_and_holes(old, [(0, size)], size + 1, block_bytes=1):
@@ -212,7 +221,11 @@ class DirectoryClone:
             yield from ((max(0, at + length - PIECE_BYTES), PIECE_BYTES) for at, length in filled)
 
     def _copy_attributes(self, path: str, about: os.stat_result, new: int) -> None:
-        """Copy the modification time and the extended attributes, if the clone's file system supports those."""
+        """Copy the modification time and extended attributes of the source's `path` to the descriptor `new` in the
+        clone.
+
+        Nothing is copied if `path` is no longer the inode `about`, or the file system does not support that.
+        """
         above, name = os.path.split(path)
         with (
             SuppressGone(errno.EXDEV, errno.EOPNOTSUPP),
@@ -248,7 +261,7 @@ def _piece_ranges(pieces: Sequence[int], size: int) -> Iterator[Range]:
 
 
 def _all_ranges(old: int, new: int, size: int) -> Iterator[Range]:
-    """Yield all ranges but those in which both files have a hole."""
+    """Yield the byte ranges in the first `size` bytes where the open file `old` or `new` has data, not a hole."""
     for filled, holes in split_data_and_holes(old, [(0, size)], _BLOCK_BYTES, block_bytes=1):
         yield from filled
         yield from _filled_ranges(new, holes)
@@ -264,7 +277,10 @@ def _filled_ranges(fd: int, ranges: list[Range]) -> list[Range]:
 
 
 def room_bytes(clone: DirectoryClone) -> int:
-    """Return how much of its disk a clone may still take. Raises Refused if that is nothing."""
+    """Return how many more bytes the disk of `clone` can take while a tenth of it stays free.
+
+    Raises Refused if less than a tenth of its blocks or inodes is free already.
+    """
     disk = os.statvfs(clone.place)
     room = disk.f_bavail * disk.f_frsize - int(_RESERVE * disk.f_blocks * disk.f_frsize)
     if room < 0 or disk.f_favail < _RESERVE * disk.f_files:

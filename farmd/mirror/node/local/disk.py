@@ -123,7 +123,9 @@ def _how_to_remount(place: Path, first: str = "") -> str:
 
 
 def _how_to_make_writable(name: str, path: Path, own: MountEntry, table: MountTable) -> str:
-    """Say how to make the directory `path` writable, also after a restart of the agent. `own` is the agent's mount.
+    """Return advice on how to make the directory `path` of the mirror `name` writable, also after the agent's restart.
+
+    `own` is the agent's mount of that directory in the mount `table`.
 
     A file system and each of its mounts have their own flag "read-only". A remount clears the flag of the file system
     and of the one mount that it names. Other mounts keep theirs.
@@ -181,7 +183,10 @@ def why_unwritable(config: MirrorConfig, folder: Path) -> str:
 async def watch_room(
     config: MirrorConfig, folder: Path, image: Image | None, post: Callable[[DiskSpace | LocalFailure], None]
 ) -> None:
-    """Post DiskSpace when a disk of the replicated directories becomes full, and when it has room again.
+    """Check the disks of the replicated directories every second, and `post` DiskSpace when one fills up or has room
+    again.
+
+    This runs until it is cancelled.
 
     Post LocalFailure if the image has become read-only: the primary steps down, and the next promotion mounts it again.
     While the disk is full, post no LocalFailure: programs can still read, and a new mount would become read-only again.

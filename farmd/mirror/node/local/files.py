@@ -27,9 +27,11 @@ class AgentFiles:
     """The lock, keys, record and directories that an agent keeps open from its start to its end."""
 
     def __init__(self, config: MirrorConfig, folder: Path) -> None:
-        """Take the agent's lock, then open the mirror's record, flags and backing directories.
+        """Take the agent's lock, open the mirror's record and flags, and guard and open its backing directories.
 
-        Raises FarmError or OSError if the agent cannot start. What it has mounted in `folder` is then unmounted.
+        Mounts of an earlier run are removed first. If programs may have written to the replica unseen, the next resync
+        is made to compare everything. Raises FarmError or OSError if the agent cannot start. What it has mounted in
+        `folder` is then unmounted.
         """
         self.keys = Keys(Path(config.keys)) if config.keys else None
         self.lock = directories.lock(folder / "lock")
@@ -71,7 +73,9 @@ class AgentFiles:
 
 
 def core_settings(config: MirrorConfig, *, has_module: bool = False) -> MirrorSettings:
-    """Return the state machine's settings, derived from the mirror's `config`."""
+    """Return the state machine's settings, derived from `config`. `has_module` says that a module
+    manages the mirror.
+    """
     return MirrorSettings(
         bytes.fromhex(config.mirror),
         NodeId(config.node),

@@ -36,10 +36,11 @@ class NodeJournal:
     """One node's journal and flag files. What a method writes is durable on return. Every method may raise OSError."""
 
     def __init__(self, folder: Path, mirror: bytes, excluded: tuple[str, ...] = (), root: int = -1) -> None:
-        """Describe the journal in `folder`. One that was made with other `excluded` patterns counts as damaged.
+        """Describe the journal in `folder` of the mirror with the identity `mirror`, without reading it.
 
-        Such a journal lacks the changes to files that were excluded then and are replicated now.
-        `root` is a descriptor of the replica, which `sync` needs; -1: none.
+        A journal that was made with other `excluded` patterns counts as damaged: it lacks the changes to files that
+        were excluded then and are replicated now. `root` is a descriptor of the replica, which `sync` needs, or -1 for
+        none.
         """
         patterns = "\n".join(excluded).encode(errors="surrogateescape")
         self.path = folder / FILE
@@ -189,7 +190,11 @@ class NodeJournal:
         return self._compare_all.is_set
 
     def paths_that_differ(self, root: int) -> Meta:
-        """Return the paths at which the replica at `root` may differ from the peer's. May search the whole replica."""
+        """Return, as JSON data, the paths at which the replica at the descriptor `root` may differ from the peer's.
+
+        The result says "everything" if the journal cannot be trusted, or names an inode that the disk cannot read. This
+        may search the whole replica.
+        """
         bitmap = self._bitmap()
         if bitmap is None or hides_unreadable(root, bitmap.marks, bitmap.last_seen):
             bitmap = Bitmap(everything=True)
@@ -197,7 +202,7 @@ class NodeJournal:
 
 
 def as_memory_file(meta: Meta) -> int:
-    """Return a file in memory that holds `meta` as JSON, to be read from its beginning.
+    """Return the descriptor of a new file in memory that holds `meta` as JSON, positioned at its beginning.
 
     If the JSON is too long for a frame, the file says "everything" instead.
     """

@@ -63,7 +63,11 @@ def _without(config: MirrorConfig, other: MirrorConfig) -> MirrorConfig:
 
 
 def _test_layout(old: MirrorConfig, new: MirrorConfig, folder: Path) -> None:
-    """Test the `new` layout by guarding and opening it. Raises FarmError or OSError, after undoing the new guards."""
+    """Test that the directories of the configuration `new` can be guarded and opened in place of those of `old`.
+
+    On success the added directories keep their guard mounts. Otherwise those are removed again, and FarmError or
+    OSError is raised. `folder` is the mirror's state folder.
+    """
     added = _without(new, old)
     kept = _without(new, added)
     if (refused := overlap_error(new, folder.parent)) is not None:
@@ -86,7 +90,10 @@ def _test_layout(old: MirrorConfig, new: MirrorConfig, folder: Path) -> None:
 
 
 def _switch_layout(old: MirrorConfig, new: MirrorConfig, folder: Path) -> None:
-    """Switch the mirror from the `old` layout to the `new` one, and make the next resync compare everything."""
+    """Make the file NEXT in `folder` the mirror's mirror.toml, which changes its directories from `old` to `new`.
+
+    The next resync is made to compare everything. Dropped directories lose their guard mounts and snapshots.
+    """
     # The activity log knows nothing of the new files, and names the others by their directory's number.
     NodeJournal(folder, bytes.fromhex(new.mirror), new.exclude).mark_everything()
     OwnFiles(old, folder, read_record(folder / "record"))  # Release 80bd2e1d has not noted what was mirrored.
