@@ -59,7 +59,10 @@ def layout_of(status: Mapping[str, Any]) -> dict[str, list[str]]:
 
 
 def with_layout(now: MirrorConfig, wanted: MirrorConfig) -> MirrorConfig:
-    """Return `wanted`, with the real path and mount setting of each directory that the mirror `now` has already."""
+    """Return the mirror settings `wanted`, keeping the real path and mount setting of directories that exist already.
+
+    `now` are the mirror's present settings.
+    """
     first, *others = wanted.directories
     existing = {first.name: now.directories[0]} | {directory.name: directory for directory in now.directories[1:]}
     return replace(
@@ -86,6 +89,10 @@ class MirrorChange:
         emit: EmitWithCause,
         wake: Callable[[], None],
     ) -> None:
+        """Prepare to bring a module's mirror to `wanted`, the settings that its module.toml names.
+
+        `peer` is the mirror's other node, and `wake` makes the module's placement take a step.
+        """
         self._wanted, self._mirrors, self._supervisor = wanted, mirrors, supervisor
         self._nodes, self._peer, self._emit, self._wake = nodes, peer, emit, wake
         self._name, self._layout = wanted.name, layout_of(wanted.identity)
@@ -99,7 +106,10 @@ class MirrorChange:
 
     @property
     def holds_application(self) -> bool:
-        """Whether the application must be stopped now for a change of the mirror's layout."""
+        """Whether the application must be stopped now, because an administrator changes the mirror's directories.
+
+        After the command, the first read starts the application's checkpoint; the value is True once that is over.
+        """
         return self._is_commanded and self._checkpoint.is_over()
 
     @property
@@ -134,7 +144,12 @@ class MirrorChange:
             yield STANDBY_KEEPS_LAYOUT(module=self._name, cause=self._failure)
 
     async def begin(self) -> None:
-        """Begin the mirror's change at an administrator's command. Raises Refused before the application stops."""
+        """Begin to give the mirror the directories, exclusions and image size of module.toml, at an administrator's
+        command.
+
+        `tend` then does the work. Raises Refused, before the application is stopped, if this node is not primary or the
+        agent objects.
+        """
         status = await self._mirrors.status(self._name)
         if status["role"] != "primary":
             raise MIRROR_NOT_PRIMARY.error(mirror=self._name)
@@ -146,9 +161,10 @@ class MirrorChange:
         self._wake()
 
     async def tend(self, status: AgentStatus) -> bool:
-        """Grow the image or restart the agent with the new layout, if that is due.
+        """Grow the mirror's image, or restart its agent with module.toml's directories and exclusions, if that is due.
 
-        Returns whether the agent may have been stopped, so that `status` is outdated.
+        `status` is the agent's present status. A primary restarts only after `begin`, once the application has stopped;
+        a standby follows its primary. Return whether the agent may have been stopped, so that `status` is outdated.
         """
         if status["role"] in ("silent", "starting") or not status.get("directories"):
             return False
@@ -195,7 +211,11 @@ class MirrorChange:
         self._checkpoint.forget()
 
     async def _has_primary_changed(self, status: AgentStatus) -> bool:
-        """Return whether this node is not the primary, and the primary has the layout that module.toml names."""
+        """Return whether this node should now adopt module.toml's directories and exclusions, because the primary has.
+
+        False unless the agent's `status` is waiting or resync target, the application is stopped here, the last try is
+        `_AGAIN_S` ago, and the peer answers.
+        """
         if status["role"] not in ("waiting", "target") or not status["peer"].get("primary"):
             return False
         with suppress(FarmError):
@@ -207,7 +227,11 @@ class MirrorChange:
         return False
 
     async def _restart(self, *, as_primary: bool) -> None:
-        """Restart the agent with the new layout. After a failure it has the old one, and `_failure` says why."""
+        """Restart the mirror's agent with the directories and exclusions of module.toml, and log the result.
+
+        With `as_primary`, the standby is dropped first and the agent promoted again afterwards. A failure is not
+        raised: the agent keeps its old settings, and `_failure` says why.
+        """
         folder, before = self._mirrors.folder(self._name), self._failure
         try:
             if not as_primary:

@@ -114,7 +114,10 @@ class SingleInstance(Controller, Placement):
         return WaitReason(self._owner.why or (self.colocation.waits_for if self.colocation else ""))
 
     def follow(self, name: str, followed: PrimaryStandby | None) -> None:
-        """Keep this module on the primary of the module `name`. `followed` is None if that is for other nodes."""
+        """Keep this module on the node that is primary of the mirror module `name`.
+
+        `followed` is that module's placement on this node, or None if it runs only on other nodes.
+        """
         self.colocation = Colocation(self._supervisor.config.name, name)
         self._followed = followed
 
@@ -169,15 +172,20 @@ class SingleInstance(Controller, Placement):
         return report
 
     def _freeze(self) -> None:
-        """Freeze the running job if the lease has ended. A killed job is not frozen again: its stop
-        scripts must run.
+        """Freeze the processes of the module's application if it runs here and this node's lease has ended.
+
+        A killed application is not frozen again: its stop scripts must run.
         """
         machine = self._supervisor.machine
         if machine.runs and not self._is_killed and (self._lease_ends_ns or 0) <= boot_ns():
             self._freezer.set_frozen(True)
 
     async def _follow_view(self, report: EngineReport) -> None:
-        """Decide from `report` whether the job may run here, and update this node's weight, health flag and hooks."""
+        """Decide from the engine's `report` whether the module may run on this node, and act on that.
+
+        Starts, stops or kills the application through its supervisor, and updates this node's weight, health flag and
+        hooks. Also announces floating VIPs, asks an owner of lower priority to step down, and stops stray processes.
+        """
         self._seen = seen = self._observe(report, allowed=self._supervisor.machine.allowed)
         if not self._supervisor.has_begun:
             if time.monotonic() > self._waits_until_s and seen.me in seen.able - seen.owners:
@@ -243,7 +251,10 @@ class SingleInstance(Controller, Placement):
         return is_chosen and not self.colocation.waits_for
 
     def _lacks_followed(self) -> bool:
-        """Return whether this node makes way because the followed module can never run here."""
+        """Return whether this node should leave the module to another, because the module it follows never runs here.
+
+        False if no other node could run it.
+        """
         return bool(self.colocation and self._followed is None and self._seen.able - {self._seen.me})
 
     def _condition(self) -> Condition:
@@ -261,11 +272,17 @@ class SingleInstance(Controller, Placement):
         return unknown("a check has not answered yet") if machine.unsure else MET
 
     def _is_cut_off(self) -> bool:
-        """Return whether this node makes way for one that clients reach. The last able node serves whom it can."""
+        """Return whether clients cannot reach the module on this node, and another node could run it instead.
+
+        The last able node serves whom it can.
+        """
         return bool(self.cut_off and self._seen.able - {self._seen.me})
 
     def _waiting_condition(self, cause: str, *, is_planned: bool = False) -> Condition:
-        """Return an unmet condition that says that the module waits on this node because of `cause`."""
+        """Return an unmet condition that says that the module waits on this node because of `cause`.
+
+        `is_planned` marks the wait as intended, and not as a failure.
+        """
         return unmet(MODULE_WAITS(module=self._supervisor.config.name, cause=cause), is_planned=is_planned)
 
     async def _report_condition(self, report: EngineReport, condition: Condition) -> None:
@@ -277,18 +294,20 @@ class SingleInstance(Controller, Placement):
         await self._eligibility.flush(report, self._group)
 
     def _yields_to_fitter(self) -> bool:
-        """Return whether this node makes way because its agents fail their probes and another node may run the module.
+        """Return whether this node should leave the module to another, because its OCF agents fail their probes.
 
-        It does not stay out for good: if a provider's API is down, all are unfit, and the VIP may be routed here.
+        That ends once the module has had no owner for `_LAST_RESORT_S`: if a provider's API is down, all nodes are
+        unfit, and the VIP may be routed here.
         """
         if self._seen.owners:
             self._owned_s = time.monotonic()
         return bool(self._agents and self._agents.why_unfit()) and time.monotonic() - self._owned_s < _LAST_RESORT_S
 
     def _allow(self, allowed: bool, *, has_lease: bool) -> None:
-        """Tell the supervisor whether the job is `allowed` here, and thaw or kill a frozen job.
+        """Tell the supervisor whether the application is `allowed` to run here, and thaw or kill a frozen one.
 
-        A frozen job goes on only if it is still this node's. An owner that merely gives it up stops it in order.
+        A frozen application goes on only if this node `has_lease` and the module is still this node's; otherwise it is
+        killed unless `allowed`. An owner that merely gives the module up stops it in order.
         """
         is_mine = has_lease and (allowed or self._seen.owners == {self._seen.me})
         kills = self._freezer.is_frozen and not allowed and not is_mine
@@ -368,7 +387,11 @@ class SingleInstance(Controller, Placement):
                 self._will.write_text(text)
 
     def _observe(self, report: EngineReport, *, allowed: bool) -> OwnerSeen:
-        """Return which nodes own the module, could run it or are drained, according to `report`."""
+        """Return which nodes own the module, could run it or are drained, according to the engine's `report`.
+
+        `allowed`, whether the application may run here so far, is passed through. Without a usable view that has this
+        node, the result names no nodes and has no lease.
+        """
         me, view = self._config.me.id, report.view
         if view is None or not self._engine.goes_by_our_config(report) or me not in view.members:
             return OwnerSeen(me, allowed, has_lease=False)

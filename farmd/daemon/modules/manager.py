@@ -191,7 +191,11 @@ class ModuleManager(Controller):
         keys: Path,
         supervisor: ModuleSupervisor,
     ) -> Placement:
-        """Create the placement that decides where the module of `supervisor` runs, with its OCF agents and drills."""
+        """Create and return the placement that decides on which nodes the module of `supervisor` runs.
+
+        That is primary and standby, single instance, all nodes, or a plain one that decides nothing. The module's OCF
+        agents and standby drills are created too. `keys` is the folder with the mirrors' keys.
+        """
         config = self._config
         name = supervisor.config.name
         emit = self._emitter(name)
@@ -255,7 +259,10 @@ class ModuleManager(Controller):
                     raise DRAIN_WOULD_LOSE_DATA.error(node=self._me, cause=finding.text, remedy=finding.remedy)
 
     def belong_elsewhere(self) -> bool:
-        """Return whether this node is alone, is primary of no module, and must leave some module to its silent peer."""
+        """Return whether this node is primary of no mirror module, and must leave at least one to its silent peer.
+
+        The tiebreaker's vote should then go to that peer.
+        """
         pairs = self._pairs.values()
         return any(pair.is_for_peer for pair in pairs) and not any(pair.is_primary for pair in pairs)
 
@@ -356,8 +363,9 @@ class ModuleManager(Controller):
         return OtherModule(supervisor.state, is_ready=supervisor.displayed_state[1] is Readiness.READY)
 
     async def _wait_for_roles(self) -> None:
-        """Just after farmd's start, wait until the mirrors have answered. Otherwise a serving
-        primary shows as waiting.
+        """Just after farmd's start, wait until the mirrors' agents have told their roles, at most `_FIRST_S` seconds.
+
+        Otherwise a serving primary shows as waiting.
         """
         for name in self._pairs.keys() - self._early:
             supervisor, pair = self.supervisors[name], self._pairs[name]
@@ -443,7 +451,12 @@ class ModuleManager(Controller):
         return await clients_here(self._config, name, None if pair is None else pair.clients)
 
     async def command(self, name: str, verb: str, cause: str, accept: str = "", *, force: bool = False) -> Operation:
-        """Carry out the command `verb` for the module `name`. A stop or restart with a `cause` counts as a failure."""
+        """Carry out the command `verb`, such as start, stop, pause or swap, for the module `name`. Raises FarmError.
+
+        `cause` is empty for a person's command; a stop or restart with a `cause` counts as a failure. `accept` and
+        `force` apply only to the promotion `prim`: `accept` names the loss of data that the user accepts, and `force`
+        is passed to the mirror's agent.
+        """
         supervisor = self.supervisor(name)
         if verb in _PAIR_COMMANDS:
             return await self._command_pair(name, verb, cause, accept, force=force)
@@ -475,8 +488,11 @@ class ModuleManager(Controller):
         return self._trials[name]
 
     async def _command_pair(self, name: str, verb: str, cause: str, accept: str, *, force: bool) -> Operation:
-        """Carry out a switchover (`swap`), promotion (`prim`) or standby drill (`trial`) of the
-        mirror module `name`.
+        """Carry out `verb` for the mirror module `name`: switchover (`swap`), promotion (`prim`) or standby drill
+        (`trial`).
+
+        `cause` is the reason for the log, "" for a person's command. For a promotion, `accept` names the loss of data
+        that the user accepts, and `force` is passed to the mirror's agent. Raises FarmError if the command is refused.
         """
         pair, supervisor = self.pair(name), self.supervisor(name)
         if verb == "prim" and supervisor.has_begun and not supervisor.machine.wanted:
@@ -542,9 +558,9 @@ class ModuleManager(Controller):
         return emit
 
     def _noter(self, name: str) -> Callable[[str, str], None]:
-        """Return a function that writes notes about the module `name` into the event log."""
+        """Return a function that writes a note about the module `name` into the event log, given its kind and text."""
         return lambda kind, text: self._daemon.events.note(kind, f"{name}: {text}", {"module": name})
 
     def emit_about(self, name: str, kind: str, text: str, **more: object) -> None:
-        """Record an event whose text begins with the module's name."""
+        """Emit an event of `kind` about the module `name`: its text is the name followed by `text`, its data `more`."""
         self._daemon.emit(kind, f"{name} {text}", {"module": name, **more})

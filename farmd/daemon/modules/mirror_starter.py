@@ -50,7 +50,11 @@ class MirrorStarter:
         return self.wait_reason is not MIRROR_STARTS and self._supervisor.waits_for == self.wait_reason
 
     async def start(self) -> None:
-        """Try to create and start the mirror, at most every `_START_AGAIN_S`. A failure goes into `wait_reason`."""
+        """Try to create and start the module's mirror, at most every `_START_AGAIN_S` seconds.
+
+        Before the start, the module's services are disabled at boot, and an application that runs outside farmd is
+        stopped. A failure is not raised, but logged and put into `wait_reason`.
+        """
         if time.monotonic() < self._due_s:
             return
         self._due_s = time.monotonic() + _START_AGAIN_S
@@ -74,7 +78,10 @@ class MirrorStarter:
             self.wait_reason = MIRROR_STARTS
 
     async def _disable_services(self) -> None:
-        """Keep systemd from starting the module's services at boot, and log the result."""
+        """Keep systemd from starting the module's services at boot, once before the mirror's first start, and log it.
+
+        A failure is only logged.
+        """
         try:
             if units := await disable_once(self._supervisor.config.services, self._mirrors.folder(self._mirror.name)):
                 self._emit_about("module.disabled", f"has disabled {listed(units)}: only farmd starts the application")

@@ -85,7 +85,11 @@ async def ids_here(users: Sequence[str], groups: Sequence[str]) -> OwnerIdsData:
 
 
 async def owner_ids(nodes: ClusterNodes, standby: str, directories: Sequence[str], units: Sequence[str]) -> OwnerIds:
-    """Return the owners of `directories` and the users of `units` whose ids differ on `standby`. Raises FarmError."""
+    """Return the users and groups whose numeric ids differ on the node `standby`, with notes for the user.
+
+    Considered are the owners of files in `directories`, and the users that run the systemd `units`. If the standby does
+    not answer, the result's `is_known` is False. Raises FarmError.
+    """
     runners = [(await systemd.show(unit)).user for unit in units] if systemd.present() else []
     # In a container's volume, a number may be that of one of this server's accounts by chance.
     packaged = [unit for unit in units if systemd.present() and (await package_files.of_unit(unit)).packages]
