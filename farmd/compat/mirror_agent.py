@@ -35,6 +35,6 @@ class FirstAgent(Client):
     def stop(self, *, force: bool) -> Mapping[str, Any]:
         """Ask the old agent to stop, and return its answer. A primary resigns first. Raises FarmError.
 
-        `force` is passed on to the agent, so that it stops even where it would refuse.
+        With `force` it stops even while programs use the mirrored directory.
         """
         return dict(self._call("POST", "/v1/mirror/stop", "Operation", {"force": force}).data)
