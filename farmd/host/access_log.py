@@ -48,9 +48,10 @@ class AccessLog:
         self._strange_lines = 0
 
     def read(self) -> Outcomes:
-        """Return how clients have fared since the last call. The first call only finds the end of the log.
+        """Read the log's newest lines, and return the clients with good and with bad answers since the last call.
 
-        A client's bit is a hash of its address, not its bucket in the filter.
+        Both are bit masks, in which a client's bit is a hash of its address, not its bucket in the filter. The first
+        call only finds the end of the log. Also updates `requests`, `errors` and `finding`.
         """
         lines: list[str] = []
         self._new_bytes = 0
@@ -81,7 +82,9 @@ class AccessLog:
         self._file = None
 
     def _follow_name(self) -> Finding | None:
-        """Switch to the file that has the log's name now, as after a rotation. Return a finding if it is no file.
+        """Switch to the file that has the log's name now, as after a rotation.
+
+        Returns a finding if that is no regular file, else None.
 
         The switch waits until the new file has lines: until then the server writes the old one.
         """

@@ -104,9 +104,10 @@ class ControlGroup:
             (self.path / "cgroup.procs").write_text(str(pid))
 
     def release_daemons(self, leader: int | None = None) -> ControlGroup | None:
-        """Move the group's processes to a new group that farmd never kills, and return that. None if nothing moved.
+        """Move the group's processes to a new control group that farmd never kills, and return that group.
 
-        `leader` is a program that still runs: it stays, with its children. Raises KernelError, OSError.
+        Returns None if there is nothing to move, or all `_MOST_RELEASES` such groups are in use. `leader` is the pid of
+        a program that still runs: it stays, with its children. Raises KernelError, OSError.
         """
         home = None
         for _ in range(_MOVES):
@@ -119,8 +120,9 @@ class ControlGroup:
         return home
 
     def _new_home(self) -> ControlGroup | None:
-        """Create and return an empty control group for this group's daemons; None if all
-        `_MOST_RELEASES` are in use.
+        """Create and return an empty control group for this group's daemons; None if the limit is reached.
+
+        The limit is `_MOST_RELEASES` groups that still have processes.
         """
         for number in range(_MOST_RELEASES):
             home = ControlGroup(f"daemons/{self.name}/{number}")

@@ -9,7 +9,10 @@ from farmd.findings.catalogue.system import PROGRAM_MISSING
 
 
 async def run(argv: list[str], next_step: str, timeout_s: float | None = None) -> CommandEnd:
-    """Run `argv`. Raises TimeoutError, and KernelError with `next_step` if it cannot start."""
+    """Run the command `argv` to its end, and return its exit status and output. A failing status is no error.
+
+    Raises TimeoutError after `timeout_s`, and KernelError with the remedy `next_step` if it cannot start.
+    """
     try:
         return await run_async(argv, timeout_s)
     except TimeoutError:

@@ -106,7 +106,11 @@ class ContainerSurvey:
 
 
 async def ask(owner: ContainerOwner) -> ContainerSurvey:
-    """Run this program and return its answer. A failure is returned as a doubt."""
+    """Return the data that the containers of the service `owner` keep outside its mirror.
+
+    Runs this module as a program outside farmd's sandbox. A failure is returned in the survey's `doubt`. The survey is
+    empty without systemd, units, or a container engine.
+    """
     if not systemd.present() or not owner.units or not any(map(shutil.which, _ENGINE_PROCESSES)):
         return ContainerSurvey()
     try:
@@ -118,7 +122,10 @@ async def ask(owner: ContainerOwner) -> ContainerSurvey:
 
 
 async def require_mirrored_mounts(owner: ContainerOwner) -> ContainerSurvey:
-    """Return the survey for a mirror that is about to be added. Raises Refused if it would leave a mount behind."""
+    """Survey the containers of `owner`, whose mirror is about to be added, and return the result.
+
+    Raises Refused if a container has a writable mount that the mirror would not cover.
+    """
     answer = await ask(owner)
     if not answer.mounts:
         return answer
@@ -137,7 +144,11 @@ def _directory_options(owner: ContainerOwner, mounts: Sequence[ContainerPlace]) 
 
 
 def survey(owner: ContainerOwner, clues: UnitClues, engines: Collection[str]) -> ContainerSurvey:
-    """Ask `engines` for the owner's containers, and return what these write outside the mirror."""
+    """Return what the containers of the service `owner` write outside its mirror.
+
+    Asks the `engines` ("docker", "podman"), and those that the service's commands call. `clues` tell which containers
+    are the service's. An engine's failure is returned in the survey's `doubt`.
+    """
     called = {engine for command in clues.commands for engine in _ENGINE_COMMAND.findall(command)}
     mounts: list[ContainerPlace] = []
     layer_files: list[ContainerPlace] = []

@@ -123,7 +123,10 @@ def linked(folders: Sequence[str], *, trusted_only: bool = True) -> list[str]:
 
 
 def outside(folders: Sequence[str]) -> tuple[list[str], list[str]]:
-    """Return where links, trusted or not, lead out of `folders`: the folders with data, and the empty or missing."""
+    """Return the places outside `folders` to which symbolic links in them lead, trusted or not.
+
+    The result is (folders that hold data, targets that are empty or missing).
+    """
     reached = linked(folders, trusted_only=False)[len(folders) :]
     held = [target for target in reached if set(os.listdir(target)) - {"lost+found"}]
     ignored = [*_NO_DATA, *map(os.path.realpath, folders)]
@@ -133,7 +136,10 @@ def outside(folders: Sequence[str]) -> tuple[list[str], list[str]]:
 
 
 def _is_trusted(link: Path, target: Path) -> bool:
-    """Return whether the symbolic `link` may choose `target` as a folder to mirror: its owner is trusted for it."""
+    """Return whether the symbolic `link` still leads to `target`, and may be trusted to choose a folder to mirror.
+
+    It is trusted if it belongs to root, or to the owner of `target`.
+    """
     with suppress(OSError):
         folder = real_path(link.parent)
         if (owner_and_text := read_link(folder / link.name)) is not None:
@@ -144,9 +150,7 @@ def _is_trusted(link: Path, target: Path) -> bool:
 
 
 def make(folders: Sequence[str]) -> list[tuple[str, bool]]:
-    """Create the missing `folders`, and return the real path of each and whether it is a mount
-    point. Raises OSError.
-    """
+    """Create the missing `folders`, and return (real path, is a mount point) for each. Raises OSError."""
     real_paths = [str(real_path(Path(folder))) for folder in folders]
     for folder in real_paths:
         os.close(open_folder(Path(folder), make=True))
@@ -197,9 +201,9 @@ def origin(folders: Sequence[str]) -> tuple[int, bool]:
 
 
 def give(ids: str, folders: Sequence[str]) -> None:
-    """Give all files in `folders` the local ids of their owners. Raises OSError.
+    """Change the owner and group of all files in `folders` to the ids that these accounts have on this server.
 
-    `ids` is JSON: a module's `user_ids` and `group_ids`.
+    `ids` is JSON: a module's `user_ids` and `group_ids`, which tell the account behind each present id. Raises OSError.
     """
     for folder in folders:
         with scoped(open_folder(real_path(Path(folder)))) as top:

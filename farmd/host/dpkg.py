@@ -77,7 +77,11 @@ async def has_older(theirs: Mapping[str, str], ours: Mapping[str, str]) -> bool:
 
 
 async def worked_on(arguments: Sequence[str], packages: Collection[str]) -> set[str]:
-    """Return those of `packages` that dpkg unpacks or configures when it is called with `arguments`."""
+    """Return those of `packages` that dpkg unpacks or configures when it is called with `arguments`.
+
+    Packages whose installation is unfinished always count. Empty if the arguments make dpkg work on another root
+    folder.
+    """
     if any(word.startswith(_ELSEWHERE) and not word.endswith("=/") for word in arguments):
         return set()
     names = await unfinished(packages)

@@ -44,7 +44,10 @@ def find() -> Firewall | None:
 
 
 def examine(openings: Sequence[Opening], *, opens: bool = False) -> FirewallData:
-    """Return which of `openings` the firewall has no rule for, and with `opens` add those rules. Raises FarmError."""
+    """Return this server's firewall, those of `openings` that it has no rule for, and the commands that add them.
+
+    With `opens`, also run those commands. Needs root. Raises FarmError.
+    """
     firewall = find()
     closed = firewall.closed(openings) if firewall else []
     data = FirewallData(firewall=firewall.name if firewall else "", closed=[], commands=[], opened=False, remark="")
@@ -59,7 +62,10 @@ def examine(openings: Sequence[Opening], *, opens: bool = False) -> FirewallData
 
 
 async def ask(openings: Sequence[Opening], *, opens: bool) -> FirewallData:
-    """Run `examine` in a program outside farmd's sandbox, and return its result. Raises FarmError."""
+    """Return which of `openings` the firewall has no rule for, and with `opens` add those rules.
+
+    Runs `examine` in a program outside farmd's sandbox. Raises FarmError.
+    """
     words = [sys.executable, "-P", "-m", __name__, json.dumps([opens, [astuple(opening) for opening in openings]])]
     step = "Run `farmctl node firewall --open` on that node"
     end = await systemd.run_unconfined(words, "farmd looks at the firewall", step)

@@ -49,19 +49,27 @@ def of_config(config: FarmConfig, more: Sequence[Network] = ()) -> list[Opening]
 
 
 def to_join(own: Address, sources: Sequence[Network], heartbeat_port: int) -> list[Opening]:
-    """Return the openings that a joining server at `own` needs for the members' test, before it has a farm.toml."""
+    """Return the firewall openings that a joining server needs before it has a farm.toml.
+
+    These are `heartbeat_port` and farmd's TCP ports, for the network of its address `own` and for the members' networks
+    `sources`.
+    """
     return list(_for_networks(own, sources, [("udp", heartbeat_port, "heartbeats"), *_tcp_ports(None)]))
 
 
 def for_clients(
     config: FarmConfig, protocol: str, ports: range, version: int, vip: Address | None = None
 ) -> list[Opening]:
-    """Return the openings for a service's `ports` on each interface that its clients come by. Raises KernelError."""
+    """Return the firewall openings for a service's `ports` on each interface that its clients come by.
+
+    `version` is the IP version, and `vip` the service's address, if known. A single TCP port is also opened for the
+    other nodes' port checks, if they come by another interface. Raises KernelError.
+    """
     return list(_for_services(config, [(protocol, ports, version, vip)]))
 
 
 def _for_services(config: FarmConfig, services: Sequence[tuple[str, range, int, Address | None]]) -> Iterator[Opening]:
-    """Yield the openings for `services`, each of which is a tuple of the arguments of `for_clients`.
+    """Yield the firewall openings for `services`, each of which is (protocol, ports, IP version, VIP or None).
 
     The kernel is asked once for all of them.
     """
@@ -99,7 +107,10 @@ def _tcp_ports(config: FarmConfig | None) -> Iterator[tuple[str, int, str]]:
 
 
 def _for_networks(own: Address, others: Iterable[Network], ports: Sequence[tuple[str, int, str]]) -> Iterator[Opening]:
-    """Yield openings of `ports` for the network of the address `own`, and for those of `others` outside of it."""
+    """Yield firewall openings of `ports` for the network of the address `own`, and for the networks `others`.
+
+    Each of `ports` is (protocol, port, purpose). A network that an earlier one contains is skipped.
+    """
     sources: list[Network] = [address.network for address, _ in addresses.with_networks() if address.ip == own][:1]
     for other in others:
         sources += [] if any(is_within(other, source) for source in sources) else [other]

@@ -239,7 +239,10 @@ class Nftables:
         return [["nft", rule] for _, rule in self._missing_rules([opening])]
 
     def open(self, openings: Sequence[Opening]) -> str:
-        """Add rules for `openings` now, and to `RULES` for the next boot. Return a warning if they will not last.
+        """Add rules for `openings` now, and to the file `RULES` for the next boot.
+
+        Also makes the file of nftables.service include `RULES`. Returns a warning if that is not possible, so that the
+        rules will not last; else "".
 
         The rules come into force without a reload, which would flush the tables of other programs.
         """

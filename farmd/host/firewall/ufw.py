@@ -48,8 +48,9 @@ class Ufw:
 
     @staticmethod
     def runs() -> bool:
-        """Return whether ufw is installed and enabled. Its unit does not tell: that is active even
-        if ufw is disabled.
+        """Return whether ufw is installed and enabled.
+
+        Its unit does not tell: that is active even if ufw is disabled.
         """
         return shutil.which("ufw") is not None and run(["ufw", "status"]).startswith("Status: active")
 

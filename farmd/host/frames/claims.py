@@ -76,7 +76,9 @@ def _accept_one_of(addresses: Sequence[Address]) -> list[Instruction]:
 def heard(
     captures: Sequence[socket.socket], config: FarmConfig, own: Collection[bytes]
 ) -> tuple[set[AddressClaim], set[AddressClaim]]:
-    """Read the waiting frames from `captures`, and return other hosts' claims of VIPs and of this node's addresses.
+    """Read the waiting frames from `captures`, and return (claims of VIPs, claims of this node's addresses).
+
+    Claims that put a VIP at the cluster's virtual MAC are left out.
 
     `own` are this server's MAC addresses. Of a flood only a part is read. In a directed farm the claims for VIPs
     include the nodes' own. Floating VIPs are left out: only `rivals` can tell their owner from another host.
@@ -131,7 +133,10 @@ def claims(vips: Sequence[Address], link: InterfaceFacts, source: IPv6Address | 
 
 
 def _ask(wire: PacketSocket, vips: Sequence[Address], mac: bytes, source: IPv6Address | None) -> Iterator[AddressClaim]:
-    """Ask `_ATTEMPTS` times on `wire` who has each of `vips`, and yield the claims that arrive."""
+    """Ask `_ATTEMPTS` times on `wire` who has each of `vips`, and yield the claims that arrive.
+
+    The questions come from `mac` and, for IPv6, from the address `source`.
+    """
     asked_vips = set(vips)
     for _ in range(_ATTEMPTS):
         for vip in vips:

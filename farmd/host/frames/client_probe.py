@@ -112,7 +112,9 @@ class ClientProbe:
 
 
 async def ask(probes: Sequence[ClientProbe], interface: str, mac: bytes, within_s: float) -> list[Outcome]:
-    """Send `probes`, all of one IP version, to the node at `mac`, and return each one's outcome within `within_s`.
+    """Send `probes`, all of one IP version, through `interface` to the node at `mac`, and return their outcomes.
+
+    The outcomes are in the order of `probes`. One without an answer after `within_s` is SILENT.
 
     Raises OSError if this host cannot send them.
     """
