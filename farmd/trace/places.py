@@ -37,7 +37,10 @@ class ClientPlaces:
         self._known: dict[tuple[object, ...], tuple[int, ClientPlace]] = {}
 
     def of(self, packet: Packet, rule: Rule | None) -> ClientPlace:
-        """Return bucket, group and owner for the sender of `packet`; an empty place if they cannot be determined."""
+        """Return bucket, group and owner for the sender of `packet`; an empty place if they cannot be determined.
+
+        `rule` is the rule that the packet has matched, if any. The answer comes from farmd, and is cached for a second.
+        """
         if rule is None and packet.protocol in _BY_ADDRESS:
             rule = self._steers_by_address(packet)
         if rule is None or rule.affinity is Affinity.PACKET_ID:  # a `Packet` does not have its identification
@@ -50,7 +53,11 @@ class ClientPlaces:
         return self._known[key][1]
 
     def _ask(self, packet: Packet, port: int | None, rule: Rule) -> ClientPlace:
-        """Ask farmd for the bucket, group and owner of the sender of `packet`; an empty place if that fails."""
+        """Ask farmd for the bucket, group and owner of the sender of `packet` under `rule`; an empty place if that
+        fails.
+
+        `port` is the client's port, or None if the rule's affinity ignores it.
+        """
         try:
             answer = self._client.explain(str(packet.source), port, str(rule.vip), rule.port, rule.protocol).data
         except FarmError:

@@ -85,7 +85,11 @@ def run(config: FarmConfig, options: TraceRequest, emit: TraceOutput) -> None:
 
 
 def _compile(types: btf.Types, options: TraceRequest, vips: tuple[Address, ...], *, at_tc: bool) -> tuple[Any, str]:
-    """Compile and attach the kernel probes for `vips`. Return bcc's object, and a description of the headers used."""
+    """Compile and attach the kernel probes for `vips`. Return bcc's object, and a description of the headers used.
+
+    `at_tc` says that the filter is attached at tc ingress, so that its own drops there are not reported as the
+    kernel's.
+    """
     bcc = loader.load_bcc()
     scope = program.Scope(
         namespace=os.stat("/proc/thread-self/ns/net").st_ino,
@@ -119,7 +123,11 @@ def _wanted_packets(options: TraceRequest) -> WantedPackets:
 def _emit_events(
     probes: Any, tap: Tap, sampler: Sampler, options: TraceRequest, emit: TraceOutput, pcap: PcapFile | None
 ) -> LineLimit:
-    """Emit events until the time or line limit is reached. Return the limiter, which has counted them."""
+    """Pass the filter's samples from `tap` and the events of the kernel `probes` to `emit`, in order of time.
+
+    Ends at the time or line limit in `options`. The frames also go to `pcap`, if given. Return the rate limiter, which
+    has counted the lines.
+    """
     raw: list[bytes] = []
     probes["records"].open_ring_buffer(lambda _context, data, size: raw.append(ctypes.string_at(data, size)))
     epoch_ns = time.time_ns() - time.monotonic_ns()
@@ -196,7 +204,10 @@ def _summary(
     before: Mapping[tuple[str | None, str], int],
     after: Mapping[tuple[str | None, str], int],
 ) -> dict[str, Any]:
-    """Return the trace's last line: the events emitted and suppressed, and what the filter counted meanwhile."""
+    """Return the trace's last line: the events emitted and suppressed, and what the filter counted meanwhile.
+
+    `before` and `after` are the filter's packet counts by rule and reason, at the trace's start and end.
+    """
     held_back = sum(int(value.value) for value in probes["suppressed"].values())
     counted = [
         {"rule": rule, "reason": reason, "packets": packets - before.get((rule, reason), 0)}

@@ -35,12 +35,15 @@ TrafficSeries = Sequence[TrafficPoint | None]
 
 
 def sum_of_points(points: Iterable[TrafficPoint]) -> TrafficPoint:
-    """Add points up."""
+    """Return the field-by-field sum of the traffic `points`; all zeros if there are none."""
     return TrafficPoint(*map(sum, zip(*points, strict=True)))
 
 
 def sum_of_series(series: Iterable[TrafficSeries]) -> TrafficSeries:
-    """Add the series of several nodes up."""
+    """Add up the traffic `series` of several nodes point by point, aligned at their newest points.
+
+    A point of the sum is None only if it is unknown on all nodes.
+    """
     moments = zip_longest(*(node_series[::-1] for node_series in series))
     return [sum_of_points(filter(None, points)) if any(points) else None for points in moments][::-1]
 
@@ -84,7 +87,11 @@ class TrafficRecorder:
                 yield TrafficPoint(*(count / measured_s for count in points[service]))
 
     def as_data(self, now_s: float, seconds: int, service: str | None = None) -> TrafficHistoryData:
-        """Return the completed steps of the last `seconds`, of one service or of each."""
+        """Return the rates of the completed steps in the `seconds` before `now_s`, as the API's traffic history.
+
+        It has the series of `service`; with None, that of each service and their sum. A step that was not measured is
+        None.
+        """
         end = int(now_s // self.step_s)
         first = max(end - seconds // self.step_s, min(self._steps, default=end))
         steps = [self._steps.get(number) for number in range(first, end)]
@@ -113,7 +120,10 @@ class ClusterHistory:
         self._given[node] = (now_s, history)
 
     def of(self, service: str) -> dict[str, TrafficSeries]:
-        """Return a service's series by node."""
+        """Return the traffic series of `service` on each node, by node name.
+
+        The series are aligned in time: that of a node which has stopped reporting ends with None for each missed step.
+        """
         given = dict(self._given)
         newest_s = max((at_s for at_s, _ in given.values()), default=0.0)
         by_node: dict[str, TrafficSeries] = {}

@@ -26,8 +26,10 @@ class TrafficLedger:
     def __init__(
         self, services: Mapping[int, str], recorders: Sequence[TrafficRecorder], logged_rules: Collection[int] = ()
     ) -> None:
-        """Set up the ledger. `services` names each rule's service by index. `logged_rules` are
-        HTTPS rules with a log.
+        """Set up the ledger for the rules in `services`, which maps each rule's index to its service's name.
+
+        Each reading is also added to the histories `recorders`. `logged_rules` are the indexes of HTTPS rules with an
+        access log.
         """
         self._services = services
         self._recorders = recorders
@@ -49,9 +51,11 @@ class TrafficLedger:
         logged_errors: Mapping[str, int],
         logged_requests: Mapping[str, int],
     ) -> dict[str, StatusCounts]:
-        """Record a reading of all rules' counters, and of what the access logs have shown since the last reading.
+        """Record a reading of all rules' counters, by rule index, and return the new counts of HTTP statuses by
+        service.
 
-        Returns the counts of statuses since then, by service.
+        `logged_errors` and `logged_requests` are what each service's access logs have shown since the last reading. The
+        first reading only sets the baseline, and returns {}.
         """
         before = self._rules
         self._rules = rules

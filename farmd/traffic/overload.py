@@ -52,7 +52,10 @@ class OverloadWatch:
         return self._times if self._is_queue else None
 
     def observe(self, recent: ServiceTrafficData, history: Iterable[TrafficPoint], now_s: float) -> bool:
-        """Compare the `recent` response times with `history` to detect a slowdown. Return whether `search` is due."""
+        """Detect a slowdown by comparing the service's `recent` response times with the usual ones in `history`.
+
+        Updates `slowdown`. Return True if the caller should now call `search`, to look for a client that causes it.
+        """
         answers = sum(recent["answers_by_time"])
         late = sum(recent["answers_by_time"][WAITS_MS.index(_LATE_MS) + 1 :])
         under_way = max(recent["response_seconds"] / recent["seconds"], recent["waiting"])
@@ -72,9 +75,10 @@ class OverloadWatch:
         return (self._is_slow or self._greedy is not None) and now_s - self._searched_s >= _SEARCH_S
 
     def search(self, clients: Iterable[BusyClientData], recent_clients: int, now_s: float) -> None:
-        """Look among `clients` for one that causes the overload, and remember it for `slowdown`.
+        """Look among the busiest `clients` for one that causes the overload, and remember it for `slowdown`.
 
-        Such a client has far more waiting requests than any other or, while requests queue up, far more packets.
+        Such a client has far more waiting requests than any other or, while requests queue up, far more packets. An
+        exempt client is never named, and nor is the only one; `recent_clients` is how many the service has had lately.
         """
         self._searched_s = now_s
         waiting = Counter[PackedNetwork]()

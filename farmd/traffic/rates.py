@@ -89,7 +89,10 @@ def _quantile_s(answers: Sequence[float], quantile: float) -> float:
 
 
 def count_text(value: float, gap: str = "", unit: str = "") -> str:
-    """Return a number in at most four characters, such as `0.3`, `812` or `12k`. `gap` stands before the unit."""
+    """Format `value` in at most four characters, such as `0.3`, `812` or `12k`, followed by `unit`.
+
+    `gap` stands between the digits and the prefix or unit.
+    """
     prefixes = iter("kMGTP")
     prefix = ""
     while value >= 999.5:
@@ -99,14 +102,14 @@ def count_text(value: float, gap: str = "", unit: str = "") -> str:
 
 
 def time_text(seconds: float | None, gap: str = "") -> str:
-    """Return a response time, such as `0.4ms`, `21ms` or `1.2s`; "" for None."""
+    """Format a response time of `seconds`, such as `0.4ms`, `21ms` or `1.2s`; "" for None. `gap` precedes the unit."""
     if seconds is None:
         return ""
     return count_text(max(0.1, 1000 * seconds), gap, "ms") if seconds < 0.9995 else count_text(seconds, gap, "s")
 
 
 def percent_text(ratio: float | None, gap: str = "") -> str:
-    """Return a ratio in whole percent; "" for None. A few errors never read as 0%."""
+    """Format `ratio` in whole percent, with `gap` before the sign; "" for None. A small ratio reads `<1%`, never 0%."""
     if ratio is None:
         return ""
     return f"<1{gap}%" if 0 < ratio < 0.01 else f"{100 * ratio:.0f}{gap}%"

@@ -23,8 +23,10 @@ _XFS_ACL = "trusted.SGI_ACL_"
 
 
 def read(fd: int, st: os.stat_result) -> Attributes:
-    """Return the attributes of `fd` for JSON: `m` mode, `u` owner, `g` group, `t` mtime, `x`
-    extended. Raises OSError.
+    """Return the attributes of the file `fd`, whose stat result is `st`, as JSON values. Raises OSError.
+
+    The keys are `m` (mode), `u` (owner), `g` (group), `t` (mtime in nanoseconds) and, if it has any, `x` (extended
+    attributes).
     """
     result: Attributes = {"m": st.st_mode & 0o7777, "u": st.st_uid, "g": st.st_gid, "t": st.st_mtime_ns}
     if more := extended(fd):
@@ -33,7 +35,10 @@ def read(fd: int, st: os.stat_result) -> Attributes:
 
 
 def apply(fd: int, wanted: Attributes) -> None:
-    """Give the file the attributes `wanted`. Raises OSError."""
+    """Give the file `fd` the owner, mode, mtime and extended attributes in `wanted`, as `read` returns them.
+
+    Extended attributes that `wanted` lacks are removed. Raises OSError.
+    """
     st, c = os.fstat(fd), library()[1]
     if (st.st_uid, st.st_gid) != (wanted["u"], wanted["g"]):
         checked(c.mirror_give_owner(fd, wanted["u"], wanted["g"]))
@@ -44,7 +49,7 @@ def apply(fd: int, wanted: Attributes) -> None:
 
 
 def give_owner_and_mode(fd: int, like: os.stat_result) -> None:
-    """Give the file the owner and mode of another file of its type. Raises OSError."""
+    """Give the file `fd` the owner, group and mode in `like`, the stat result of a file of its type. Raises OSError."""
     c = library()[1]
     checked(c.mirror_give_owner(fd, like.st_uid, like.st_gid))
     if not stat.S_ISLNK(like.st_mode):

@@ -22,9 +22,10 @@ _uncleared = ffi.new_allocator(should_clear_after_alloc=False)
 
 
 def read_plain(folder: int, names: Sequence[str], most_bytes: int) -> Iterator[PlainFile]:
-    """Yield the contents and attributes of those files `names` in `folder` that are plain and at most `most_bytes`.
+    """Read those files `names` in the open directory `folder` that are plain, and have at most `most_bytes`.
 
-    Files that cannot be read, or that changed meanwhile, are left out.
+    A plain file is a regular one with one name and no extended attributes. Each is yielded as (name, mode, uid, gid,
+    mtime in nanoseconds, contents). Files that cannot be read, or that changed meanwhile, are left out.
     """
     for first in range(0, len(names), _PER_BATCH):
         batch = names[first : first + _PER_BATCH]
@@ -41,7 +42,10 @@ def read_plain(folder: int, names: Sequence[str], most_bytes: int) -> Iterator[P
 
 
 def make_plain(folder: int, files: Iterable[PlainFile]) -> None:
-    """Make new files in a directory that no other user can reach. Raises OSError."""
+    """Create `files` in the open directory `folder`, which no other user may be able to reach. Raises OSError.
+
+    Each is (name, mode, uid, gid, mtime in nanoseconds, contents).
+    """
     left = iter(files)
     while batch := list(islice(left, _PER_BATCH)):
         rows = b"".join(

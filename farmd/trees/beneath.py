@@ -86,13 +86,18 @@ def part_of(root: int, path: bytes) -> int:
 
 
 def open_part(root: int, name: bytes) -> int:
-    """Open the part `name` below `root`. Only this step of a path may lead onto another mount. Raises OSError."""
+    """Open the mirrored directory `name` below `root`, the common root of several, and return its descriptor.
+
+    Only this step of a path may lead onto another mount. Raises OSError.
+    """
     return checked(library()[1].mirror_open_part(root, name))
 
 
 @contextmanager
 def file_systems(root: int) -> Iterator[list[int]]:
-    """Yield a descriptor on the file system of `root`, or on that of each directory below it. Raises OSError.
+    """Yield a list with a descriptor on the file system of `root`, or on that of each mirrored directory below it.
+
+    Raises OSError.
 
     syncfs(2) on such a descriptor reports each write that fails from now on. On a descriptor that is opened later,
     syncfs does not report a failure that any program's syncfs has reported already.
@@ -108,7 +113,9 @@ def sync_each(opened: list[int]) -> None:
 
 
 def sync_file_system(fd: int) -> None:
-    """Sync the file system of `fd`, or those of its parts. Raises OSError."""
+    """Sync the file system of `fd` to disk; for the root over several mirrored directories, each
+    one's. Raises OSError.
+    """
     with file_systems(fd) as opened:
         sync_each(opened)
 
@@ -135,12 +142,18 @@ def _name_to_handle(fd: int) -> tuple[int, bytes, int]:
 
 
 def link_inode(fd: int, folder: int, name: bytes) -> None:
-    """Give the inode behind `fd`, which may be O_PATH, a further name. Raises OSError."""
+    """Create the hard link `name` in the open directory `folder` to the file `fd`, which may be
+    O_PATH. Raises OSError.
+    """
     libc.call("linkat", fd, b"", folder, name, _AT_EMPTY_PATH)
 
 
 def open_folder_by_handle(root: int, handle: bytes) -> int:
-    """Open the directory with the file `handle`, in the only way that a confined process may. Raises OSError."""
+    """Open the directory with the file `handle`, in the only way that a confined process may, and return its
+    descriptor.
+
+    `root` is the mirror's open root directory. Raises OSError.
+    """
     ffi, c = library()
     raw = handle[_TYPE.size :]
     wanted = ffi.new("struct mirror_handle *", [_TYPE.unpack_from(handle)[0], len(raw), list(raw)])
@@ -148,7 +161,11 @@ def open_folder_by_handle(root: int, handle: bytes) -> int:
 
 
 def open_by_handle(root: int, handle: bytes, flags: int) -> int:
-    """Open the inode on the file system of `root`, or of its part. Raises OSError: ESTALE if it is gone."""
+    """Open the file with the `handle` from `handle_of` with `flags`, and return its descriptor.
+
+    `root` is the mirror's open root directory; the handle says in which of its directories the file lies. Raises
+    OSError: ESTALE if the file is gone.
+    """
     kind = _TYPE.unpack_from(handle)[0]
     part = kind >> _PART_SHIFT
     if not part:
@@ -203,11 +220,11 @@ def remove_tree(path: Path) -> None:
 
 
 def remove_private(path: Path, inside: str) -> None:
-    """Remove a `links.private_folder` if it is empty, or holds only the name `inside`. Raises OSError.
+    """Remove the folder `path`, made by `links.private_folder`, if it is empty or holds only the entry `inside`.
 
-    A file or link at `path` is removed, too.
-    Any other folder stays: the owner of the folder above may have renamed one of root's folders to this name.
-    So `inside` must be a name that only farmd uses.
+    That entry is removed with all below it. A file or link at `path` is removed, too. Any other folder stays: the owner
+    of the folder above may have renamed one of root's folders to this name. So `inside` must be a name that only farmd
+    uses. Raises OSError.
     """
     with SuppressGone(), scoped(open_folder(path.parent)) as above:
         if _unlinked(above, name := os.fsencode(path.name)):
@@ -219,9 +236,10 @@ def remove_private(path: Path, inside: str) -> None:
 
 
 def remove_at(folder: int, name: bytes) -> None:
-    """Remove a name and all below it. Never follows a symlink or enters another mount. Raises OSError.
+    """Remove `name` in the open directory `folder`, and all below it. A missing name is no error. Raises OSError.
 
-    Any user can nest folders without limit. So this does not recurse, and keeps only one folder open.
+    Never follows a symlink or enters another mount. Any user can nest folders without limit. So this does not recurse,
+    and keeps only one folder open.
     """
     fd, left = os.dup(folder), [name]
     above: list[tuple[os.stat_result, list[bytes]]] = []
@@ -242,7 +260,10 @@ def remove_at(folder: int, name: bytes) -> None:
 
 
 def each_below(folder: int, names: Iterable[bytes]) -> Generator[int]:
-    """Yield an O_PATH descriptor for each of `names` in `folder` and all below them, parents first. Raises OSError."""
+    """Yield an O_PATH descriptor for each of `names` in `folder` and all below them, parents first. Raises OSError.
+
+    Each descriptor is closed when the next is asked for. Missing names are skipped.
+    """
     fd = os.dup(folder)
     left = list(names)
     above: list[tuple[os.stat_result, list[bytes]]] = []

@@ -206,18 +206,23 @@ class ChecksumRun:
         """The findings. They are kept in memory, because a run must also work while the disk under /tmp is full."""
 
     def source(self, in_fd: int, out_fd: int) -> PassProgress:
-        """Run the source's end of the pass over `in_fd` and `out_fd`, and return its counters. Raises FarmError."""
+        """Run the sending end of a comparison or copy of two trees, and return its final counters. Raises FarmError.
+
+        It reads from the target on `in_fd`, writes to it on `out_fd`, and blocks until the run is over.
+        """
         return self._run(lib.checksum_run_source, in_fd, out_fd)
 
     def target(self, in_fd: int, out_fd: int) -> PassProgress:
-        """Run the target's end of the pass: compare with the source, or become equal to it. Return the counters.
+        """Run the receiving end: compare this tree with the source's, or in mode COPY make it equal. Return the
+        counters.
 
-        After a FarmError the copy may be a mixture; run the pass again.
+        It reads from the source on `in_fd`, writes to it on `out_fd`, and blocks until the run is over. After a
+        FarmError the copy may be a mixture; run it again.
         """
         return self._run(lib.checksum_run_target, in_fd, out_fd)
 
     def progress(self) -> PassProgress:
-        """Return the current counters of this end of the pass."""
+        """Return the current counters of this end of the comparison or copy. Any thread may call this."""
         return PassProgress(**{field.name: int(getattr(self._progress, field.name)) for field in fields(PassProgress)})
 
     def stop(self) -> None:
@@ -225,7 +230,7 @@ class ChecksumRun:
         self._progress.stop = 1
 
     def limit(self, rate_bytes_s: int, read_bytes_s: int = 0) -> None:
-        """Limit how fast a source sends contents, and how fast this end reads them; 0: no limit."""
+        """Limit a source to sending `rate_bytes_s`, and this end to reading `read_bytes_s` from disk; 0: no limit."""
         self._progress.rate_bytes_s, self._progress.read_bytes_s = rate_bytes_s, read_bytes_s
 
     def findings(self) -> Iterator[Difference]:
@@ -238,7 +243,7 @@ class ChecksumRun:
             offset += _HEAD.size + length
 
     def close(self) -> None:
-        """Delete the findings."""
+        """Free the list of differences, after which `findings` cannot be called."""
         self._report.close()
 
     def _run(self, function: Any, in_fd: int, out_fd: int) -> PassProgress:
@@ -286,7 +291,7 @@ class ChecksumRun:
 
 
 def hasher(seed: bytes) -> Callable[[bytes], str]:
-    """Return the engine's hash with a secret that is made from `seed`. It gives 32 hexadecimal digits."""
+    """Return a function that hashes bytes to 32 hexadecimal digits, by the checksum engine's hash keyed with `seed`."""
     secret = hashlib.shake_128(seed).digest(_SECRET_BYTES)
     digest = lib.checksum_digest
 

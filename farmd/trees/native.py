@@ -69,7 +69,7 @@ def punch(fd: int, offset: int, length: int) -> None:
 
 
 def write_keeping_holes(fd: int, data: bytes, offset: int) -> None:
-    """Write all of `data`, except for pages of zeros that fall into a hole. Raises OSError."""
+    """Write all of `data` to the file `fd` at `offset`, except pages of zeros that fall into a hole. Raises OSError."""
     checked(library()[1].mirror_write_keeping_holes(fd, data, len(data), offset))
 
 

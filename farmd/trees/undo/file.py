@@ -156,7 +156,11 @@ class UndoFile:
             self._sync()
 
     def append(self, kind: Kept, inode: int, payload: bytes = b"", offset: int = 0) -> None:
-        """Add an entry, which is durable after the next `sync`. After an error, append no more."""
+        """Append an entry of `kind` for the inode number `inode`, which is durable after the next `sync`.
+
+        `offset` is the place in the inode's file that `payload` describes. Raises ENOSPC rather than use up the disk's
+        reserve. After an error, append no more.
+        """
         end = self.end + _HEAD_BYTES + len(payload)
         if end > self._room_until:
             room = room_bytes(self.fd)

@@ -28,6 +28,7 @@ class Keeper:
     """
 
     def __init__(self, on_failure: Callable[[str], None] = lambda _: None) -> None:
+        """Create a keeper without undo logs. `on_failure` gets the cause if a log fails."""
         self._on_failure = on_failure
         self._has_failed = False
         self._lock = threading.Lock()
@@ -41,7 +42,10 @@ class Keeper:
         """Of its `struct keeper`, which lives as long as this object."""
 
     def add(self, directory: int, file: int, attic: int | None) -> None:
-        """Keep the old state of `directory` in the log `file`. Takes `file` and `attic` over. Raises OSError."""
+        """Begin to save the old state of the open `directory` in the open undo log `file`. Raises OSError.
+
+        `attic` is an open folder for hard links to removed files, or None. The keeper closes `file` and `attic`.
+        """
         with self._lock:
             for fd in (file, attic):
                 if fd is not None:
@@ -60,9 +64,10 @@ class Keeper:
     def keep(
         self, method: Callable[Concatenate[UndoLog, int, _P], bool], fd: int, *values: _P.args, **named: _P.kwargs
     ) -> bool:
-        """Save the old state of `fd` by calling `method` of its undo log. Raises OSError.
+        """Save the old state of `fd` by calling `method` of its undo log with `values` and `named`.
 
-        Return True if the change may be made at once, or False if it must wait for `sync`.
+        Return True if the change may be made at once, as it always may without a log, or False if it must wait for
+        `sync`. Raises OSError (ECANCELED) if a log fails, and at each call after that.
         """
         with self._lock:
             if not self._logs:

@@ -64,7 +64,11 @@ class UndoLog:
     """
 
     def __init__(self, file: UndoFile, attic: int | None = None) -> None:
-        """Go on with the log in `file`. `attic` must be opened through the same mount as the tree."""
+        """Go on with the undo log in `file`: index its entries, and cut off one that a crash has torn.
+
+        `attic` is an open folder for hard links to removed files, or None. It must be opened through the same mount as
+        the tree.
+        """
         self._file = file
         self._attic = attic
         self._inodes: dict[int, _KeptInode] = {}
@@ -246,7 +250,10 @@ class UndoLog:
 
 
 def begin(fd: int, root: int, at_s: int) -> None:
-    """Make the empty file `fd` the log of the tree `root`, whose state must be durable. Raises OSError."""
+    """Make the empty file `fd` the undo log of the open directory `root`, and sync it. Raises OSError.
+
+    The tree's present state must be durable; `at_s` is its Unix time.
+    """
     file = UndoFile.create(fd, root, at_s)
     UndoLog(file).keep_only_names(root, [file.spare_name])
     file.sync()

@@ -50,7 +50,11 @@ class Rollback:
     """One rollback of one tree. Nothing else may change the tree meanwhile."""
 
     def __init__(self, root: int, file: UndoFile, attic: int) -> None:
-        """Check that the old state is complete, and change nothing. Raises OSError: EUCLEAN if it is not."""
+        """Prepare to roll the open directory `root` back by the undo log `file`, and change nothing.
+
+        `attic` is the open folder with the hard links to removed files. Raises OSError: EUCLEAN if the old state is not
+        complete.
+        """
         self._root = root
         self._file = file
         self._attic = attic
@@ -74,7 +78,10 @@ class Rollback:
             raise damaged(f"the undo log is invalid: {error!r}") from error
 
     def run(self) -> None:
-        """Bring the old state back. Durable on return. Raises OSError."""
+        """Return the tree to the state that the undo log has kept, durably, and empty the attic. Raises OSError.
+
+        After a crash or an error, the rollback can be repeated.
+        """
         self._file.settle()
         changed = [(number, self._old[number]) for number in self._needed if number in self._old]
         folders = [(number, old) for number, old in changed if stat.S_ISDIR(old.facts["type"])]
