@@ -61,6 +61,10 @@ class ScriptRunner:
     """Runs the scripts of one module. The caller must run only one script at a time."""
 
     def __init__(self, config: ModuleConfig, group: ControlGroup, folder: Path, socket: Path) -> None:
+        """Prepare to run the scripts of the module `config` in the control `group`.
+
+        `folder` holds the module's state and logs. `socket` is farmd's local API, for the scripts' commands.
+        """
         self._config = config
         self.group = group
         self.logs = folder / "logs"
@@ -76,7 +80,7 @@ class ScriptRunner:
     def prepare(self) -> None:
         """Write `safeconf.xml`, the configuration with its macros expanded, for the scripts of a SafeKit package.
 
-        Raises FarmError.
+        Does nothing for any other module. Raises FarmError.
         """
         if not is_package(self._config.folder):
             return
@@ -97,7 +101,10 @@ class ScriptRunner:
         return await self._run(script, command, self.environment, self._config.scripts, timeout_s)
 
     async def run_command(self, name: str, command: str, user: str, timeout_s: float) -> ScriptEnd:
-        """Run the shell `command` as `user` in the way that `run` runs a script. `name` names its log."""
+        """Run the shell `command` as `user` in the module's control group, and return its result.
+
+        `name` names its log file. After `timeout_s` the whole control group is killed.
+        """
         argv, environment = shell.launcher(command, user, self.group, self.environment)
         argv = systemd.unconfined(argv, "farmd", Path("/"), environment)
         return await self._run(name, argv, environment, Path("/"), timeout_s)
@@ -105,7 +112,10 @@ class ScriptRunner:
     async def _run(
         self, script: str, command: Sequence[str], environment: Mapping[str, str], folder: Path, timeout_s: float
     ) -> ScriptEnd:
-        """Run `command` in `folder` with its output in a new log named after `script`, and return its result."""
+        """Run `command` in `folder` with its output in a new log named after `script`, and return its result.
+
+        After `timeout_s` the whole control group is killed.
+        """
         self.group.make()
         self.complaint = ""
         try:
@@ -146,9 +156,9 @@ class ScriptRunner:
             )
 
     def output(self, run: str, offset: int) -> OutputData:
-        """Return a piece of the log named `run`, from `offset` on. A negative offset counts from the log's end.
+        """Return up to 64 KiB of the script log named `run`, from the byte `offset` on, and the names of all logs.
 
-        If `run` is unknown, the newest run is taken.
+        A negative offset counts from the log's end. If `run` is unknown, the newest log is taken.
         """
         logs = {log.name: log for log in self._every_log()}
         if not logs:
@@ -168,7 +178,9 @@ class ScriptRunner:
                 os.truncate(log, 0)
 
     def _new_log(self, script: str) -> Path:
-        """Create the log file for a new run of `script`, and delete the oldest logs beyond `_KEPT_LOGS`."""
+        """Create the log file for a new run of `script` and return its path. Delete the oldest logs beyond
+        `_KEPT_LOGS`.
+        """
         self.logs.mkdir(parents=True, exist_ok=True)
         for old in self._every_log()[: -_KEPT_LOGS + 1]:
             old.unlink(missing_ok=True)
@@ -188,7 +200,10 @@ def _shell_status(returned: int) -> int:
 
 
 def _environment(config: ModuleConfig, folder: Path, socket: Path) -> dict[str, str]:
-    """Return the environment of a module's scripts: SafeKit's variables and commands, and the module's variables."""
+    """Return the environment of a module's scripts: SafeKit's variables and commands, and the module's variables.
+
+    `folder` holds the module's state, and `socket` is farmd's local API.
+    """
     path = f"{COMMANDS}:{os.environ.get('PATH', '/usr/sbin:/usr/bin:/sbin:/bin')}"
     variables: Mapping[str, str] = {
         "PATH": path,

@@ -62,14 +62,19 @@ class SingleOwner:
     _orphaned_s: float | None = None
 
     def displayed_state(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
-        """Return the module's state for operators: SECOND if this node could run it, but another node is chosen."""
+        """Return the module's state and readiness for operators, given those of its local application.
+
+        A node that could run the module, but waits because another node is chosen, is shown as SECOND and Ready.
+        """
         stands_by = self._is_able or self.is_follower or self.is_last_resort
         if state is ModuleState.WAIT and readiness is Readiness.NOT_READY and self.why and stands_by:
             return ModuleState.SECOND, Readiness.READY
         return state, readiness
 
     def poll(self, now_s: float, seen: OwnerSeen, names: dict[NodeId, str]) -> bool:
-        """Decide whether the application may run on this node now, and set `why` if it may not.
+        """Return whether the application may run on this node now, and set `why` if it may not.
+
+        `names` has the nodes' names, for that text.
 
         Without a lease the last decision holds for PATIENCE_S, so a short loss of the network restarts nothing.
         """

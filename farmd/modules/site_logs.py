@@ -37,6 +37,9 @@ class LogProof:
     """Tests which access logs record the site visits. Create it before the visits, and call `choose` after them."""
 
     def __init__(self, sites: Iterable[VirtualHost], main_logs: Sequence[SiteLog]) -> None:
+        """Record the present size of the logs of `sites` and of the server's own `main_logs`, to
+        see later which grow.
+        """
         self._main_logs = main_logs
         self._ends: dict[SiteLog, int] = {}
         for log in [*main_logs, *(log for site in sites for log in site.logs + site.part_logs)]:
@@ -45,9 +48,10 @@ class LogProof:
                 self._ends[log] = os.stat(log.target).st_size
 
     def choose(self, served: Sequence[VirtualHost], answered: Sequence[SiteVisit]) -> tuple[list[str], list[str]]:
-        """Return the paths of the access logs to follow, and notes on errors that farmd will not see.
+        """Return the paths of the access logs to follow for the sites `served`, and notes on errors farmd will not see.
 
-        Logs in which the visits have left a line come first.
+        `answered` are the test requests that got a good answer. Logs in which they have left a line come first. Blocks
+        for up to a second while it waits for such lines.
         """
         # The kernel reads the statuses of plain HTTP itself.
         secure = [visit.site for visit in answered if visit.scheme == "https"]
@@ -82,7 +86,7 @@ class LogProof:
 
 
 def _examine_log(log: SiteLog, end: int) -> _LogState:
-    """Return whether farmd can use the access `log`, and whether it has logged a good request past byte `end`."""
+    """Return why farmd cannot use the access `log`, if so, and whether it has logged a good request past byte `end`."""
     if why := _why_no_file(log):
         return _LogState(why)
     try:

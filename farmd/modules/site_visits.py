@@ -98,7 +98,10 @@ class SiteVisitor:
         self._by_port = {port: self._reached_on(port) for port in sorted(ports, key=lambda port: port == 80)}
 
     async def visit_all(self) -> VisitedSites:
-        """Visit all sites, and return a check for each that answers now and a note for each that gets no check."""
+        """Request the page / of each site, and return the sites that answer, checks for up to ten of them, and notes.
+
+        The notes tell the operator which sites get no check, and why.
+        """
         visited = VisitedSites()
         for site in self._sites:
             if any(site in sites for sites in self._by_port.values()):
@@ -162,7 +165,7 @@ class SiteVisitor:
         return []
 
     async def _visit(self, first: SiteVisit) -> tuple[SiteVisit | None, str]:
-        """Request a site's front page, and follow redirects to other sites on this server.
+        """Request the front page that `first` describes, and follow redirects to other sites on this server.
 
         Return the last visit, or None if its answer is bad, and a note for the operator, or "".
         """
@@ -240,7 +243,10 @@ class SiteVisitor:
             line.close()
 
     def _visit_of(self, url: str, last: SiteVisit) -> SiteVisit | None:
-        """Return the visit that a redirect to `url` leads to, or None if no site of this server serves that URL."""
+        """Return the request that a redirect to `url` leads to, or None if no site of this server serves that URL.
+
+        `last` is the request that got the redirect.
+        """
         try:
             parts = urlsplit(url)
             port = parts.port or _USUAL_PORTS[parts.scheme]

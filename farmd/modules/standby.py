@@ -48,7 +48,11 @@ class StandbyScripts:
             self._starting = asyncio.create_task(run, name=f"standby of {self._config.name}")
 
     async def end(self, target: ModuleState, action: str) -> None:
-        """Run `stop_second`, because this node takes over or the module stops. A running `start_second` is killed."""
+        """Run `stop_second`, because this node takes over or the module stops, and kill what the standby scripts left.
+
+        A running `start_second` is killed first. The state `target` and `action` are the script's arguments. Does
+        nothing unless `start_second` has begun.
+        """
         async with self._ending:
             if not self.is_on:
                 return

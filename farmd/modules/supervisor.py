@@ -70,7 +70,7 @@ class ModuleSupervisor:
     ) -> None:
         """Create the supervisor of the module `config`, whose state and logs are kept in `folder`.
 
-        `place` creates the module's placement.
+        `outside` has the daemon's callbacks. `place` creates the object that decides on which nodes the module runs.
         """
         self.config = config
         self.serving: bool | None = None
@@ -144,8 +144,10 @@ class ModuleSupervisor:
     # -- life -------------------------------------------------------------------------------------------------------
 
     async def begin(self) -> None:
-        """Adopt the module's application if it runs already, or start it if it should run. Call
-        again if this raises.
+        """Adopt the module's application if it runs already, or start it if it should run.
+
+        First prepares the module and runs its `config` scripts; afterwards carries out the commands that came early.
+        Call again if this raises.
         """
         try:
             await self._prepare()
@@ -211,7 +213,10 @@ class ModuleSupervisor:
             self._execute(self.machine.start())
 
     async def _configure(self) -> str:
-        """Run the scripts `config` and `postconfig` once per version of the module. Return the failure, or ""."""
+        """Run the scripts `config` and `postconfig` once per version of the module. Return the failure's text, or "".
+
+        A new version also clears an earlier stop after too many failures.
+        """
         digest = memory.digest_of(self.config.folder)
         if digest == self._file.now.configured:
             return ""
@@ -244,9 +249,11 @@ class ModuleSupervisor:
     # -- commands ----------------------------------------------------------------------------------------------------
 
     def command(self, verb: str, cause: str = "") -> None:
-        """Carry out the `verb` `start`, `stop`, `restart`, `stopstart` or `forcestop`. A `cause` makes it a failure.
+        """Carry out the command `verb`: `start`, `stop`, `restart`, `stopstart` or `forcestop`.
 
-        Raises Refused if the module's state does not allow it.
+        With a `cause`, any verb but `start` counts as recovery from a failure, as when a script gives it. A command
+        that comes before `begin` has ended is queued. Raises Refused for a restart of a stopped module, and for a
+        failure while the checks are paused.
         """
         machine, name = self.machine, self.config.name
         if verb == "forcestop" and not cause:
@@ -294,7 +301,7 @@ class ModuleSupervisor:
             self._evaluate_rules()
 
     def reconsider(self, *, has_turn: bool) -> None:
-        """Evaluate the failover rules again, after news from the placement.
+        """Evaluate the failover rules again, because the other nodes' state has changed. Does nothing before `begin`.
 
         `has_turn` lets a restart begin that has been waiting for other nodes (`awaits_turn`).
         """
@@ -304,7 +311,8 @@ class ModuleSupervisor:
     def after_update(self, *, is_stopped: bool) -> None:
         """Restart the checks after a package update, and the application too if the update left it stopped.
 
-        Checks begin anew, as after a start: what they saw during the update is no failure.
+        `is_stopped` says that it did. Checks begin anew, as after a start: what they saw during the update is no
+        failure.
         """
         self.checks.end()
         self._started = True
@@ -316,7 +324,7 @@ class ModuleSupervisor:
         self._file.write(replace(self._file.now, at_boot="" if policy is self.config.boot else policy))
 
     def allow(self, allowed: bool, *, at_once: bool) -> None:
-        """Set whether a mirror or single-instance application may run on this node.
+        """Set whether a mirror or single-instance application may run on this node, and start or stop it accordingly.
 
         With `at_once`, an application that must not run is killed instead of stopped.
         """
@@ -335,7 +343,10 @@ class ModuleSupervisor:
         self._subscribers.append(on_change)
 
     def set_others_can_run(self, *, can: bool) -> None:
-        """Record whether another node could run the application now or, in mode farm, serves its clients."""
+        """Record whether another node `can` run the application now or, in mode farm, serves its clients.
+
+        This may restart a failed application at once. It also runs `start_second` if this node has become the standby.
+        """
         if self.has_begun and can is not self.machine.others_can:
             self._execute(self.machine.set_others_can_run(can=can))
         self.announce_standby()
@@ -379,7 +390,7 @@ class ModuleSupervisor:
 
     @property
     def still_answers(self) -> bool:
-        """Whether all checks that ask for a restart get answers from the application, though bad ones."""
+        """Whether the checks that call for a recovery still get answers from the application, though bad ones."""
         return self.checks.symptom(self._due_actions().resources) is not CheckSymptom.UNKNOWN
 
     @property
@@ -458,7 +469,10 @@ class ModuleSupervisor:
             self._execute(self.machine.rested())
 
     async def _run_transition(self, row: object, rest_s: float) -> None:
-        """Run the state machine's current transition `row` after waiting `rest_s`, and report the result to it."""
+        """Wait `rest_s`, run the scripts of the current transition `row`, and give the result to the state machine.
+
+        The commands that follow are carried out. Any exception counts as a failure of the module, and is not raised.
+        """
         transition = self.machine.busy
         assert transition is not None
         assert transition is row
@@ -489,7 +503,10 @@ class ModuleSupervisor:
         self._execute(commands)
 
     def _settle(self) -> None:
-        """Make the checks, this node's share of clients and the state file agree with the state machine."""
+        """Make the checks, this node's share of clients and the state file agree with the state machine.
+
+        Then call the subscribers.
+        """
         self.checks.follow(self.machine, is_new=self._started)
         self._update_serving()
         self._file.follow(self.machine, self.config.services, self.since)
@@ -527,9 +544,11 @@ class ModuleSupervisor:
         return decide(self._rules, {**self.checks.states_for_rules(), **self._far}, self.checks.last_messages())
 
     def _evaluate_rules(self, *, has_turn: bool = False) -> None:
-        """Evaluate the failover rules, and begin the recovery action that is due, if any.
+        """Evaluate the failover rules, begin any recovery action that is due, and update whether this node gets
+        clients.
 
-        `has_turn` lets a restart begin that has been waiting for other nodes.
+        A running application is left alone while its checks are paused, or a rolling operation or package update works
+        on it. `has_turn` lets a restart begin that has been waiting for other nodes.
         """
         self.awaits_turn = False
         if self.machine.state in RUNNING and (self.is_paused or self._is_rolled or self.placement.is_updated()):

@@ -206,11 +206,12 @@ class TakeoverMachine:
         only_person: WaitReason | None = None,
         is_fenced: bool = True,
     ) -> None:
-        """Create the machine of one node. `peer` is the other node's name.
+        """Create the state machine of one node of a mirror module. `peer` is the other node's name.
 
         `manual` and `only_person` each say why an operator has to decide, or are None: `manual` if an operator decides
-        each move, `only_person` if one decides when the other node is silent. `is_fenced` says that this node's kernel
-        lets nobody reach the application without a lease.
+        each move, `only_person` if one decides when the other node is silent. `peer_is_default` says that the module
+        should go back to the peer once that is in sync. `is_fenced` says that this node's kernel lets nobody reach the
+        application without a lease.
         """
         self.state = PairState.WAIT
         self.why = "farmd has just begun to manage it, and does not know its role yet"
@@ -286,7 +287,10 @@ class TakeoverMachine:
         return self._poll_as_standby(now_s, seen)
 
     def answered(self, now_s: float, refusal: WaitReason | None = None) -> list[PairCommand]:
-        """Record the mirror's answer to the last command: success, or a `refusal`. Return any event to emit."""
+        """Record the mirror agent's answer to the last command: a `refusal`, or None for success.
+
+        Return an event to emit if the refusal is new. A refused command is not repeated for `RETRY_S`.
+        """
         verb, self._asked = self._asked, None
         if verb in (MirrorVerb.SWAP, MirrorVerb.DEMOTE):
             self._handing = False
@@ -304,8 +308,10 @@ class TakeoverMachine:
         return [ReportPair(ModuleEventType.REFUSED, f"cannot {_WORDS[verb] if verb else 'go on'}", refusal.why, verb)]
 
     def is_for_peer(self, seen: PairSeen) -> bool:
-        """Return whether this node is alone in the cluster and may not run the module, as the peer
-        may have the data.
+        """Return whether only the absent peer could run the module, because the peer may have the newest data.
+
+        That is so if this node is in the cluster without its peer, its replica is idle, and it may not take over by
+        itself.
         """
         is_alone = self.state is PairState.WAIT and seen.in_view and not (seen.peer_in_view or seen.replica.connected)
         # A refusal without a remedy says nothing about the data: the register did not answer, for example.
@@ -313,7 +319,10 @@ class TakeoverMachine:
         return is_alone and seen.replica.role is ReplicaRole.IDLE and bool(may_not)
 
     def displayed_state(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
-        """Return the module's state for operators, given that of its local application. PRIM means in sync."""
+        """Return the module's state and readiness for operators, given those of its local application.
+
+        A primary is shown as PRIM only while its peer is in sync, and otherwise as ALONE. A standby is shown as SECOND.
+        """
         is_primary = self.state in (PairState.ALONE, PairState.FENCED, PairState.HANDING)
         if state is ModuleState.PRIM and is_primary and self._in_sync_since_s is None:
             return ModuleState.ALONE, readiness
@@ -352,7 +361,11 @@ class TakeoverMachine:
         return [AllowApplication(True)]
 
     def _without_lease(self, now_s: float) -> list[PairCommand]:
-        """Return the commands for a primary without a lease: its application is killed soon, unless it is fenced."""
+        """Enter the state FENCED for a primary without a lease, and return whether its application may go on, as a
+        command.
+
+        It goes on if the kernel keeps clients away from it. Otherwise it is killed after `UNFENCED_S`.
+        """
         self.state, self.why = PairState.FENCED, "this node has no lease, so it has no clients"
         if self._no_lease_since_s is None:
             self._no_lease_since_s = now_s
@@ -373,7 +386,10 @@ class TakeoverMachine:
         return "its node's disk has no room left" if seen.replica.is_full else ""
 
     def _track_failback(self, now_s: float, seen: PairSeen) -> None:
-        """Track how long the replicas have been in sync, and hand over to the default primary after `RETURN_S`."""
+        """Track how long the replicas have been in sync, and request a failback after `RETURN_S`.
+
+        The failback is requested once, and only if the peer is the module's default primary and is fit to run it.
+        """
         if not seen.peer_in_view:
             self._gave_back = False  # The default primary had failed.
         if not seen.replica.in_sync:
@@ -387,7 +403,10 @@ class TakeoverMachine:
             self._handing |= self._gave_back
 
     def _continue_handover(self, now_s: float, seen: PairSeen) -> list[PairCommand]:
-        """Return the next commands of a handover: stop the application, then swap or demote the replica."""
+        """Return the next commands of a handover: stop the application, then swap or demote the replica.
+
+        The list is empty while the peer is not in sync, or a refused command waits for its retry.
+        """
         self.state, self.why = PairState.HANDING, f"it is handed over to {self._peer}"
         if seen.runs:
             return [AllowApplication(False)]
@@ -429,7 +448,12 @@ class TakeoverMachine:
         return [*reports, self._command_mirror(MirrorVerb.PROMOTE)]
 
     def _ask_a_fenced_primary(self, now_s: float, seen: PairSeen) -> list[PairCommand]:
-        """Ask the primary to hand over if its engine hangs while its replica goes on, or if its farmd was stopped."""
+        """Return the commands that ask the primary to hand over, if it has not served the module for `FENCED_S`; else
+        [].
+
+        That is when the primary is out of the view, as if its engine hangs, or no longer wants the module, as if its
+        farmd was stopped. Only a standby in sync that may take over by itself asks.
+        """
         is_left = not (seen.peer_in_view and seen.peer_wanted)
         is_fenced = seen.in_view and is_left and seen.replica.in_sync and seen.wanted and self._by_itself
         if not is_fenced or self._fenced_since_s is None:

@@ -57,7 +57,7 @@ def following(me: NodeId, owners: bytes, layers: Sequence[bytes]) -> bytes:
 
 
 def spokesman(view: View) -> NodeId | None:
-    """Return the node that answers ARP and NDP for the cluster: the lowest member, if possible one not drained.
+    """Return the node that announces the VIPs for the whole cluster: the lowest member, if possible not drained.
 
     Return None if `view` has no members.
     """
