@@ -191,7 +191,11 @@ class PrimaryStandby(Controller, Placement):
         return self._machine.wait_reason
 
     def follow(self, name: str, followed: PrimaryStandby | None) -> None:
-        """Keep this module on the primary of the module `name`. `followed` is None if that is for other nodes."""
+        """Keep this module on the node that is primary of the mirror module `name`.
+
+        `followed` is that module's placement on this node. If it is None, because that module runs only on other nodes,
+        nothing is done.
+        """
         if followed is not None:
             self.colocation = Colocation(self._supervisor.config.name, name)
             self._followed = followed
@@ -202,7 +206,11 @@ class PrimaryStandby(Controller, Placement):
         return FollowedSeen(self._supervisor.machine.runs, self.is_serving, self.peer if self.is_standby() else "")
 
     def _moves_with(self) -> PrimaryStandby | None:
-        """Return the followed module, if both are primary here and this one would follow its switchover."""
+        """Return the placement of the module that this module follows, if a switchover would move both; else None.
+
+        That needs both to be primary here with the same standby, and this module to be started and to fail over by
+        itself.
+        """
         followed = self._followed
         pair = self._supervisor.config.pair
         if followed is None or pair is None or not pair.by_itself or followed.peer != self.peer:
@@ -330,9 +338,10 @@ class PrimaryStandby(Controller, Placement):
         return self.is_primary and self._seen.in_view and bool(self._supervisor.serving) and lacks_them
 
     async def was_held(self, within_s: float) -> bool:
-        """Return whether the mirror has held writes back within the last `within_s` seconds. See `WasHeld`.
+        """Return whether the mirror has made the application's writes wait within the last `within_s` seconds.
 
-        The agent is asked anew, because a freeze may have begun since the last step.
+        The agent is asked anew, because a freeze may have begun since the last step. False if it does not answer. See
+        `WasHeld`.
         """
         with suppress(FarmError):
             held_s_ago = (await self._mirrors.status(self._mirror.name)).get("held_s_ago")
@@ -353,7 +362,9 @@ class PrimaryStandby(Controller, Placement):
         self.wake()
 
     def moving_together(self) -> list[str]:
-        """Return the mirror modules that a switchover of this one would move, in the order of their start."""
+        """Return the names of the mirror modules that a switchover of this module moves, itself included, in start
+        order.
+        """
         if followed := self._moves_with():
             return followed.moving_together()
         return [pair._supervisor.config.name for pair in self._with_followers()]
@@ -391,18 +402,21 @@ class PrimaryStandby(Controller, Placement):
                 )
 
     def hand_over(self) -> bool:
-        """Hand the module over to the other node because a failover rule says so. Return whether that has begun."""
+        """Begin to hand the module over to the other node because a failover rule says so, and return True.
+
+        Return False and do nothing if the module cannot move now, or follows another module that stays here.
+        """
         if can_begin := self.can_move and not self._moves_with():  # A follower would come straight back.
             self._machine.hand_over()
             self.wake()
         return can_begin
 
     async def promote(self, accept: str, *, force: bool = False) -> None:
-        """Make this node the primary at an administrator's command, with the loss that `accept` names.
+        """Make this node the module's primary at an administrator's command.
 
-        Raises FarmError that says what would be lost.
-
-        With `force`, an empty replica may replace the peer's files.
+        `accept` names the loss of data that the user accepts, such as "stale", or "first" for a new mirror; "" accepts
+        none. With `force`, an empty replica may replace the peer's files. Raises FarmError that says what would be
+        lost.
         """
         try:
             status = await self._mirrors.wait_until_started(self._mirror.name)
@@ -415,7 +429,10 @@ class PrimaryStandby(Controller, Placement):
         self.wake()
 
     async def _run_machine(self) -> bool:
-        """Poll the takeover machine once and carry out its commands. Return whether one of them went to the mirror."""
+        """Give the state machine that decides on takeovers the present facts, and carry out its commands.
+
+        Return whether a command changed the mirror's role, or tried to, so that the next step should follow at once.
+        """
         commands = self._machine.poll(time.monotonic(), self._after_checkpoint(await self._observe()))
         self._supervisor.set_others_can_run(can=can_hand_over(self._seen))
         for command in commands:
@@ -450,9 +467,12 @@ class PrimaryStandby(Controller, Placement):
         return {FORMER_OWNERS: [self._peer.name], **gap}
 
     def _after_checkpoint(self, seen: PairSeen) -> PairSeen:
-        """Return `seen` with a drain hidden until the application has written its memory to the disk.
+        """Return the facts `seen` for the takeover machine, with a drain hidden until the application's checkpoint
+        ends.
 
-        A requested switchover waits for that too, and is then passed to the takeover machine.
+        A drain or a requested switchover starts that checkpoint, in which the application writes its memory to the
+        disk. Afterwards the switchover is passed to the takeover machine, or logged as refused if the peer no longer
+        wants the module.
         """
         if not (self._shall_leave or seen.drained):
             self._checkpoint.forget()
@@ -543,7 +563,10 @@ class PrimaryStandby(Controller, Placement):
         return self._seen
 
     def _follows_to_peer(self, seen: PairSeen) -> str:
-        """Return the name of the followed module, if this one should go to the other node for it."""
+        """Return the name of the module that this module follows, if this one should move to the peer for it; else "".
+
+        Also updates the colocation's state from the facts `seen`.
+        """
         if self.colocation is None or self._followed is None:
             return ""
         is_chosen = seen.replica.role is ReplicaRole.PRIMARY and seen.wanted
@@ -553,7 +576,7 @@ class PrimaryStandby(Controller, Placement):
     async def _exchange_wanted(self, report: EngineReport) -> bool:
         """Announce in heartbeats whether this node would run the module, and return whether the peer would.
 
-        Returns True if that is unknown.
+        The peer's answer comes from the engine's `report`. Returns True if it is unknown.
         """
         group = self._group
         if group is None or not self._engine.goes_by_our_config(report):
@@ -582,7 +605,11 @@ class PrimaryStandby(Controller, Placement):
         return replica_seen_from(status, (is_consistent and status.get("trouble")) or status["why"])
 
     async def _tend_mirror(self) -> ReplicaSeen:
-        """Start the mirror if it does not run, and give a new mirror its first content. Returns the replica's state."""
+        """Look after the module's mirror for one step, and return its replica's state for the takeover machine.
+
+        Starts the mirror if it does not run, applies a due change of its directories, stops an application that must
+        not run here, and promotes a new mirror whose initial data are this node's files.
+        """
         status = await self._mirrors.status(self._mirror.name)
         self._is_restoring = bool(status.get("restoring"))
         if await self.change.tend(status):
@@ -626,7 +653,11 @@ class PrimaryStandby(Controller, Placement):
         return self._peer_is_first
 
     async def _promote_first(self, *, is_image: bool) -> WaitReason:
-        """Make this node's files the initial data, as `module add` has asked. Return what the module waits for."""
+        """Promote this node's new replica, so that its files become the initial data, as `module add` has asked.
+
+        Return the reason that the module shows for waiting meanwhile, which includes any failure. If the mirror
+        `is_image`, the first call only returns a reason, because copying the files into the image takes long.
+        """
         if is_image and not self._has_said_packing:  # The promotion takes long, so first let the status say why.
             self._has_said_packing = True
             self.wake()

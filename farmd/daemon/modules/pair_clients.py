@@ -50,6 +50,11 @@ class PairClients(Controller):
         filter_: Filter | None,
         is_standby: Callable[[], bool] = bool,
     ) -> None:
+        """Prepare to track the clients of the mirror module `module`, so that they can be woken after a takeover.
+
+        `peer` is its other node, and `filter_` records the connections to that node. `is_standby` returns whether this
+        node is the standby.
+        """
         super().__init__()
         self._is_standby, self._is_first_round = is_standby, True
         self._path = f"{module_path(module)}/clients"
@@ -80,7 +85,7 @@ class PairClients(Controller):
                 self._save()
 
     async def step(self) -> StepResult:
-        """Wake the clients that are due, and ask the peer for its clients if they may have changed."""
+        """Probe again the clients that may still wait for a lost connection, and fetch the peer's clients if due."""
         if not self._is_first_round:
             await self._wake_again()
         self._is_first_round = False
@@ -91,7 +96,10 @@ class PairClients(Controller):
         return StepResult()
 
     def _save(self) -> None:
-        """Save for the next farmd the clients that are connected here, or else also those that this node remembers."""
+        """Save the module's clients to the state file, so that the next farmd can wake them.
+
+        If this node serves clients, only those are saved; otherwise also those that it remembers of the peer.
+        """
         connected = _local_connections(self._config, self._book)
         if clients := frozenset(connected) if connected and self.are_here else self._pop_remembered().union(connected):
             self._file.try_write(clients)
@@ -106,13 +114,19 @@ class PairClients(Controller):
             self._of_peer = peer_clients
 
     def remembered(self) -> frozenset[ClientConnection]:
-        """Return the clients that this node would wake if it took over."""
+        """Return the module's client connections that this node would wake after a takeover, so that they reconnect.
+
+        Empty if this node has the module's clients already, or has no filter.
+        """
         if self.are_here or self._filter is None:
             return frozenset()
         return self._known.union(self._of_peer, self._filter.take_connections(self._book, keep=True))
 
     async def follow(self, *, are_here: bool, has_lease: bool, has_peer: bool) -> int:
-        """Record whether the module's clients `are_here` now, and wake them when they come to this node.
+        """Record whether this node has the module's clients (`are_here`), and wake them when they have just come to it.
+
+        Return how many of the woken clients had no socket here, and otherwise 0. `has_lease` says whether this node has
+        a lease, and `has_peer` whether the other node is in the view.
 
         Returns the result of `wake_all` then, and otherwise 0.
 
@@ -161,14 +175,19 @@ class PairClients(Controller):
                 await asyncio.to_thread(_end_connections, self._config, self._module)
 
     async def wake_all(self) -> int:
-        """Wake the remembered clients after a takeover. Return how many have no socket here: only those are reset."""
+        """Probe and forget the remembered clients after a takeover, so that they notice their lost connections.
+
+        Return how many have no socket on this node: only those are reset, and probed again in later rounds.
+        """
         clients = await asyncio.to_thread(self._pop_remembered)
         await asyncio.to_thread(wake_each, clients)
         self._waking |= dict.fromkeys(lost := clients - self._open_here(), 0)
         return len(lost)
 
     async def _wake_again(self) -> None:
-        """Run one round of waking: probe the clients that are due again.
+        """Probe again those clients of lost connections whose next reminder is due, so that they reconnect.
+
+        Nothing is sent unless this node has the module's clients.
 
         A client is forgotten after its last round, but not before the peer is back.
         """
@@ -202,9 +221,10 @@ def rule_book(config: FarmConfig, module: str) -> RuleBook:
 
 
 def _local_connections(config: FarmConfig, book: RuleBook, *, only_established: bool = False) -> list[ClientConnection]:
-    """Return the connections to the rules in `book` that have a socket here, or that NAT passes on.
+    """Return the TCP connections to the rules in `book` that have a socket on this node, or that NAT passes on.
 
-    Raises KernelError.
+    With `only_established`, sockets that are opening or closing are left out; lingering ones always are. Raises
+    KernelError.
     """
     ports = [rule.ports for rule in config.rules if book.find(rule.vip, Protocol.TCP, rule.port) == rule]
     if not ports:

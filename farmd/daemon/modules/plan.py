@@ -76,9 +76,10 @@ class OtherData:
 
 
 async def plan(name: str, wanted: ReadyOptions, config: FarmConfig, nodes: ClusterNodes) -> PlanData:
-    """Plan a module from the template `name` on this node, and return its module.toml with notes.
+    """Plan a module from the template `name` with the options `wanted`, and return its module.toml with notes.
 
-    Raises as `catalogue.plan` does, and Refused if the mirror could not start.
+    Nothing is added yet. The other `nodes` are asked for their release, and the standby for its data. Raises as
+    `catalogue.plan` does, and Refused if the mirror could not start.
     """
     if name == proxy_plan.TEMPLATE:
         return await asyncio.to_thread(proxy_plan.plan, wanted, config)
@@ -129,7 +130,10 @@ async def plan(name: str, wanted: ReadyOptions, config: FarmConfig, nodes: Clust
 
 
 def _propose_drills(data: PlanData, standby: str, old: Sequence[str]) -> None:
-    """Turn automatic standby drills on in the plan `data`, unless `old` nodes could not read that key."""
+    """Turn automatic drills on the node `standby` on in the module's plan `data`.
+
+    If there are `old` nodes, whose farmd may not know that key, add a note instead.
+    """
     if old:
         data["notes"].append(
             f"{standby} will not try the application by itself, because farmd on {listed(old)} is older or does not "
@@ -161,7 +165,10 @@ def _module_of(unit: str, config: FarmConfig) -> ModuleConfig | None:
 
 
 async def _propose_sites(data: PlanData, name: str, config: FarmConfig, old: Sequence[str]) -> website.SiteProposal:
-    """Add a web server's backends and the checks of its sites to the plan `data`, and return the whole proposal."""
+    """Add the backends and site checks of the web server `name` to the module's plan `data`; return the proposal.
+
+    If there are `old` nodes, whose farmd may not know them, the sites' checks and reloads are replaced by a note.
+    """
     planned = parse_module(data["text"], Path(name, MODULE_FILE))
     proposal = await website.propose(name, planned, config)
     data["notes"] += proposal.notes
@@ -185,9 +192,11 @@ def _propose_balance(
     config: FarmConfig,
     old: Sequence[str],
 ) -> None:
-    """Turn balancing by load on in the plan `data`, unless `old` nodes could not read the keys for that.
+    """Add balancing by load, and the access logs that it reads, to the module's plan `data`.
 
-    `logs` are those that the application's configuration names. Without them, a new module gets the usual ones.
+    An existing module only gets the new logs. `logs` are those that the application's configuration names; for None, a
+    new module gets the usual ones of `module_plan`. If there are `old` nodes, whose farmd may not know these keys, a
+    note is added instead.
     """
     module = _module_of(module_plan.unit, config)
     settings: dict[str, object] = {} if module else {"balance": Balance.LOAD.value}
@@ -221,9 +230,11 @@ async def _propose_shared(
     config: FarmConfig,
     nodes: ClusterNodes,
 ) -> None:
-    """Add the `proposed` shared paths to the plan `data`, except those that are shared or mirrored already.
+    """Add the `proposed` shared paths to the module's plan `data`, except those that are shared or mirrored already.
 
-    For a module that has shared paths already, only those and new document `roots` are planned.
+    If the module that runs the systemd `unit` has shared paths already, only those and new document `roots` are
+    planned. Paths that are no directory on this node are left out. If one of the `nodes` is too old to share paths,
+    only a note is added.
     """
     if (module := _module_of(unit, config)) and (own_paths := {shared_path.path for shared_path in module.shared}):
         data["text"] = sharing.with_shared(
@@ -272,7 +283,10 @@ def refuse_unfit_standby(config: FarmConfig, other: str) -> None:
 
 
 async def free_port(config: FarmConfig, other: str, taken: Collection[int]) -> int:
-    """Return the first mirror port that is not `taken`, and on which nothing listens here or on the node `other`."""
+    """Return the first mirror port that is not `taken`, and on which nothing listens here or on the node `other`.
+
+    After `_MOST_PORTS` ports, the next one is returned untested.
+    """
     both = [node.addresses[0] for node in config.nodes if node.name in (config.me.name, other)]
     for port in (candidate for candidate in range(MIRROR_PORT, MIRROR_PORT + _MOST_PORTS) if candidate not in taken):
         if None not in await asyncio.gather(*(refusal(address, port, _KNOCK_S) for address in both)):
@@ -281,8 +295,9 @@ async def free_port(config: FarmConfig, other: str, taken: Collection[int]) -> i
 
 
 def no_failover_warning(config: FarmConfig, module: str, pair: Sequence[str]) -> Finding | None:
-    """Return a warning if the failure of a node of `pair` would leave no quorum for a failover of
-    `module`; else None.
+    """Return a warning if `module` could not fail over by itself between the two nodes named in `pair`; else None.
+
+    That is so if the failure of one of them leaves no quorum, or a cluster of two has no tiebreaker.
     """
     if register_places(config):
         voters, pair_members = config.voters, (member for member in config.members if member.name in pair)
@@ -292,7 +307,7 @@ def no_failover_warning(config: FarmConfig, module: str, pair: Sequence[str]) ->
 
 
 async def refuse_unfit_image(image: str, directory: str) -> None:
-    """Raise FarmError if the data in `directory` would not fit into an image of size `image`, or it not on their disk.
+    """Raise FarmError unless an image of the size `image` holds the data in `directory`, and fits on their disk.
 
     Without this check, farmd would stop the application for a mirror that cannot start.
     """
@@ -307,8 +322,10 @@ async def refuse_unfit_image(image: str, directory: str) -> None:
 
 
 async def measure_directories(directories: Sequence[str], farm_toml: Path) -> DirectoriesData:
-    """Return the size and origin of the data in `directories` on this node. With very many files,
-    the size is too low.
+    """Return the size and origin of the data in `directories` on this node; with very many files the size is too low.
+
+    The result also says whether they are in use, and whether a removed module of the cluster in `farm_toml` has
+    mirrored them.
     """
     origin, is_used = await datafolders.ask("origin", *directories)
     size_bytes = int(await datafolders.ask("weigh", *directories))
@@ -350,9 +367,10 @@ async def examine_other(
 async def examine_mirror(
     directories: Sequence[str], other: str, mirror_port: int, config: FarmConfig, nodes: ClusterNodes
 ) -> dict[str, str]:
-    """Return the `OtherData` for a new mirror that begins with this node's files, as a dict.
+    """Check that a new mirror of `directories` could start, and describe what the standby `other` would lose.
 
-    Raises Refused if the mirror could not start.
+    The mirror begins with this node's files, and uses `mirror_port`. The result has a `note` for the user, and in
+    `loses` why the standby's data may be the better ones, or "". Raises FarmError if the mirror could not start.
     """
     refuse_unfit_standby(config, other)
     for path in await datafolders.ask("missing", *directories):
@@ -362,7 +380,10 @@ async def examine_mirror(
 
 
 async def refuse_closed_ports(config: FarmConfig, other: str, mirror_port: int) -> None:
-    """Raise Refused if another node answers, but its firewall blocks a port that the mirror needs."""
+    """Raise Refused if a node that is up has a firewall that blocks a port which a new mirror needs.
+
+    These are `mirror_port` on the standby `other`, and the register port on each voter.
+    """
     wanted = [(member, REGISTER_PORT) for member in config.members if member.id in register_places(config)]
     wanted += [(member, mirror_port) for member in config.members if member.name == other]
     closed = await asyncio.gather(

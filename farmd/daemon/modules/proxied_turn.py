@@ -44,7 +44,11 @@ class ProxiedTurn:
         """The cookies of the application's sockets in which an answer has paused during this drain."""
 
     async def count_for_drain(self, report: EngineReport) -> int:
-        """Return for how many requests of the proxies this node's drain has to wait. The filter sees none of them."""
+        """Return for how many requests of the proxies this node's drain has to wait. The filter sees none of them.
+
+        0 if the engine's `report` does not show this node drained, and after the drain's deadline. Streams, whose
+        answers have paused, do not count.
+        """
         view, me = report.view, self._config.me.id
         if view is None or me not in view.drained:
             self._drain_ends_s = inf
@@ -62,7 +66,10 @@ class ProxiedTurn:
         return count
 
     def _count_flowing(self, groups: Collection[int]) -> int:
-        """Return in how many of the application's sockets data flows, and has never paused. Blocks."""
+        """Count the connections to the proxied ports of `groups` on this node in which data flow, and never paused.
+
+        A connection whose answer has paused is remembered as a stream. Blocks.
+        """
         ports = {port for group in groups for port in self._config.proxied[group]}
         count = 0
         for connection, activity in activities(self._config.me.addresses[:1]).items():
@@ -75,13 +82,17 @@ class ProxiedTurn:
         return count
 
     async def waiting(self, now: Snapshot, groups: Collection[int]) -> int:
-        """Return how many proxied requests of `groups` this node still has. A proxy that may send
-        more counts as one.
+        """Ask all nodes' proxies how many of their requests for `groups` are still under way at this node.
+
+        `now` is the cluster's snapshot. A proxy that may send more, or does not answer, counts as one.
         """
         return (await self._count_requests(now, groups))[0]
 
     async def _count_requests(self, now: Snapshot, groups: Collection[int]) -> tuple[int, int]:
-        """Return the number of `waiting`, and for how many of those requests the answer has begun."""
+        """Return how many of the proxies' requests for `groups` this node still has, and how many it is answering.
+
+        The nodes that are alive in the snapshot `now` are asked. A proxy that may send more counts as one request.
+        """
         if not (names := self._proxied_names(groups)):
             return 0, 0
         config = self._config
@@ -108,9 +119,10 @@ class ProxiedTurn:
                 sockets.end(connection for connection in connections if not connection.lingering)
 
     async def votes(self, groups: Collection[int]) -> tuple[_GroupVotes, _GroupVotes]:
-        """Return the error counts of the requests since `measure`, by group: this node's, then the other nodes'.
+        """Return the proxies' counts of failed and ended requests since `measure` was called, for a canary's verdict.
 
-        Raises Refused if no request of this node was measured.
+        The first dict is for this node and the second for the other nodes, each by group name. Both are empty if none
+        of `groups` is behind a proxy. Raises Refused if no request of this node was measured.
         """
         if not (names := self._proxied_names(groups)):
             return {}, {}

@@ -95,7 +95,11 @@ class PairReadiness(Controller):
         not_yet_mirrored: Callable[[], list[str]] = list,
         serves: Callable[[], bool] = lambda: True,
     ) -> None:
-        """Set up the checks. `role` returns this replica's role, and `serves` whether the application answers here."""
+        """Set up the checks whether the mirror module `config` could fail over between this node and `peer`.
+
+        `role` returns this replica's role, and `serves` whether the application answers here. `not_yet_mirrored`
+        returns the directories of module.toml that the mirror still lacks.
+        """
         super().__init__()
         self._serves = serves
         self._has_asked_database = False
@@ -132,7 +136,8 @@ class PairReadiness(Controller):
     def unwilling_peer(self, unavailability: Unavailability, *, is_paused: bool = False) -> Finding:
         """Return the finding that the primary shows while the peer would not run the module.
 
-        `unavailability` is the reason in the peer's heartbeats.
+        `unavailability` is the reason in the peer's heartbeats. `is_paused` says that the module's checks are paused
+        here; a stopped peer is then taken to be stopped for a restore.
         """
         kind = PEER_WITHOUT_FARMD if unavailability is Unavailability.UNATTENDED else OLD_APPLICATION_RUNS
         if unavailability is Unavailability.NOT_WELL:
@@ -178,10 +183,13 @@ class PairReadiness(Controller):
         return is_primary and bool(await self._peer_field(module_path(name), "wanted"))
 
     async def refuse_second_primary(self, *, has_lease: bool, peer_has_clients: bool = False) -> None:
-        """Refuse a promotion if the other node runs the module, or may do so because this node is cut off.
+        """Raise Refused if a promotion here could make a second primary, because the peer runs the module or may do so.
 
-        A promotion must not wait for the register: 1. a person forces it behind a cut cable, and the command fails;
-        2. the cable is mended, the claim arrives, and the healthy primary has to step down.
+        That includes this node lacking a lease (`has_lease`), an unreachable register, and a silent peer to which the
+        view gives clients (`peer_has_clients`).
+
+        A promotion must not wait for the register: 1. a person forces it behind a cut cable, and the command fails; 2.
+        the cable is mended, the claim arrives, and the healthy primary has to step down.
         """
         name, peer = self._config.name, self._peer
         if not has_lease:
@@ -266,8 +274,9 @@ class PairReadiness(Controller):
         self._set_finding(finding or (await self._unsynced() if self._serves() else None))
 
     def _set_finding(self, problem: Finding | None, lead: str = "") -> None:
-        """Show `problem` in the status after the words `lead`, and emit an event if it is new. None
-        clears the problem.
+        """Set the module's finding in the status to `problem`, or clear it for None, and emit an event if it is new.
+
+        The words `lead` are put before the problem's text.
         """
         before, self.finding = self.finding, None
         if problem is not None:
