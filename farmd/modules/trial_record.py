@@ -49,11 +49,18 @@ class TrialRecord:
     """The application has answered in the last drill, but the primary has data that the clone lacked."""
 
     def has_changed(self, stamps: Mapping[str, str]) -> bool:
-        """Return whether the fingerprints `stamps` differ from the last drill's. A missing one is no change."""
+        """Return whether the fingerprints `stamps` of what a drill would test differ from the last drill's.
+
+        A subject that either side lacks is no change. The result is True if no fingerprints are stored.
+        """
         return not self.stamps or any(self.stamps.get(name, stamp) != stamp for name, stamp in stamps.items())
 
     def is_due(self, now_s: float, stamps: Mapping[str, str], *, is_daily: bool) -> bool:
-        """Return whether an automatic drill should begin. `is_daily` says that no time of day is set for it."""
+        """Return whether an automatic drill should begin: a day has passed, `stamps` have changed, or a retry is due.
+
+        `stamps` are the fingerprints of what a drill would test. The day counts only with `is_daily`, which says that
+        no time of day is set. Changes and retries wait while earlier drills have taken too much time.
+        """
         age_s = now_s - self.began_s
         if age_s < 0 or (is_daily and age_s >= _DAY_S):  # Negative: the clock was set back.
             return True
@@ -65,27 +72,41 @@ class TrialRecord:
         return is_worth_retry and now_s - self.ended_s >= retry_s and self.rested_s - now_s <= _CREDIT_S / 2
 
     def charged(self, now_s: float) -> TrialRecord:
-        """Return the record with the rest period added that an automatic drill, ending now, has to be followed by."""
+        """Return this drill record with the rest period added that the drill ending at `now_s` has earned.
+
+        The rest is ten times the drill's duration, and delays later automatic drills. A drill that a person has asked
+        for adds none.
+        """
         if not self.is_automatic:
             return self
         rest_s = _REST_FACTOR * max(now_s - self.began_s, _LEAST_COST_S)
         return replace(self, rested_s=min(max(self.rested_s, self.began_s) + rest_s, now_s + _DAY_S))
 
     def passed(self, now_s: float, text: str) -> TrialRecord:
-        """Return the record after a drill in which the application has served."""
+        """Return the drill record after a drill that has passed at `now_s`. `text` describes its result."""
         return replace(self, ended_s=now_s, text=text, misses=0, passed_s=now_s, failure="", paths=(), lacks_data=False)
 
     def missed(self, now_s: float, text: str, *, is_failure: bool) -> TrialRecord:
-        """Return the record after a drill that has failed (`is_failure`), or could not be made."""
+        """Return the drill record after a drill that has failed (`is_failure`), or could not be made.
+
+        `text` describes the result. A drill that could not be made keeps the earlier failure.
+        """
         failure = text if is_failure else self.failure
         return replace(self, ended_s=now_s, text=text, misses=self.misses + 1, failure=failure, lacks_data=False)
 
     def answered_without_data(self, now_s: float, text: str) -> TrialRecord:
-        """Return the record after a drill in which the application has served, though not with all its data."""
+        """Return the drill record after a drill in which the application has served, though not with all its data.
+
+        `text` describes the result. Such a drill does not count as passed.
+        """
         return replace(self.passed(now_s, text), misses=self.misses + 1, passed_s=0.0, lacks_data=True)
 
     def served(self) -> TrialRecord:
-        """Return the record for a node that now serves as primary, which outdates its drills and refutes a failure."""
+        """Return the drill record for a node that now serves as primary, so that a new drill is due on the standby
+        later.
+
+        If the last drill had not passed, the results are cleared: serving refutes the failure.
+        """
         if self.misses:
             return TrialRecord(rested_s=self.rested_s)
         return replace(self, stamps={})

@@ -76,7 +76,11 @@ class RestartTurns:
         return Turn.CLAIM
 
     def _earliest_s(self, due_s: float, *, hangs: bool) -> float:
-        """Return the earliest time at which this node may claim its turn for a restart that is due since `due_s`."""
+        """Return the earliest time at which this node may drain itself for a restart that is due since `due_s`.
+
+        Nodes are staggered, and wait for the return of a node that is out: five minutes, or one if the application
+        `hangs`.
+        """
         if self._me not in self._serving:
             return self._moved_s + _SETTLE_S
         patience_s = _RETURN_IF_HUNG_S if hangs else _RETURN_S
@@ -84,7 +88,7 @@ class RestartTurns:
         return free_s + _STAGGER_S * (sorted(self._serving).index(self._me) + 0.5)
 
     def _clear_claim(self, turn: Turn) -> Turn:
-        """Forget the pending restart and its claim, and return `turn`."""
+        """Forget the pending restart and this node's claim to be next, and return the decision `turn` unchanged."""
         self._due_s = None
         self._claimed_s = None
         return turn

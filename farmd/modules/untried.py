@@ -31,10 +31,11 @@ class UntriedChecks:
         """The resources that the untried checks set."""
 
     def begin(self, broken: Set[str] = frozenset()) -> None:
-        """Find the untried checks, by comparing the module's checks with those in its state file.
+        """Find the added or changed checks that have never passed on this node, and save them in the module's state
+        file.
 
-        `broken` checks cannot be built. They have never passed, though release 80bd2e1d ran the application without
-        them: an upgrade must not stop that.
+        Their resource names are left in `resources`. `broken` names the checks that cannot be built. They have never
+        passed, though release 80bd2e1d ran the application without them: an upgrade must not stop that.
         """
         config, before = self._config, self._file.now
         self._digests = {
@@ -63,12 +64,12 @@ class UntriedChecks:
         self._store_untried(frozenset(untried))
 
     def passed(self, resources: Set[str]) -> None:
-        """Mark the checks of `resources`, which pass now, as tried."""
+        """Record that the checks of `resources` have passed, so that farmd acts on them from now on."""
         if self.resources & resources:
             self._store_untried(self.resources - resources)
 
     def _store_untried(self, resources: frozenset[str]) -> None:
-        """Set `resources` as the untried checks, and save that in the module's state file."""
+        """Set `resources` as the new checks that have never passed, and save that in the module's state file."""
         self.resources = resources
         checks = {digest: name not in resources for name, digest in self._digests.items()}
         if checks != self._file.now.checks:

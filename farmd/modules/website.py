@@ -41,7 +41,11 @@ class SiteProposal:
 
 
 async def propose(ready: str, planned: ModuleConfig, config: FarmConfig) -> SiteProposal:
-    """Return what the local sites need in `planned`, the basic plan from the template `ready`. Raises KernelError."""
+    """Return the checks, services, logs and shared roots that this server's web sites need in the module `planned`.
+
+    `planned` is the basic plan from the web server template named `ready`, such as "nginx". This reads the server's
+    configuration, and requests each site's front page. Raises KernelError.
+    """
     unit = planned.services[0].removesuffix(".service")
     if not (pid := (await systemd.show(unit)).main_pid):
         return SiteProposal(notes=[f"{unit} does not run. To have its sites checked, add the module again later"])
@@ -116,7 +120,10 @@ def _watch_own_certificates(proposal: SiteProposal, sites: Sequence[VirtualHost]
 def _add_roots(
     proposal: SiteProposal, sites: Sequence[VirtualHost], unsafe: Mapping[str, str], config: FarmConfig
 ) -> None:
-    """Propose the document roots outside of `WEB_ROOT` that can be shared, and name the folders that stay local."""
+    """Set in `proposal` the document roots of `sites` that should become shared paths, beside `WEB_ROOT`.
+
+    `unsafe` maps the folders that must not be shared to the reason. Each folder that stays local gets a note.
+    """
     shared = [shared.path for shared in config.shared]
     proposal.roots = outermost([site.root for site in sites if site.root and site.root not in unsafe])
     proposal.roots = [root for root in proposal.roots if not _is_below(root, [WEB_ROOT])]

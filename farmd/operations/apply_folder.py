@@ -50,7 +50,11 @@ class FolderOrder:
 
 
 def apply_folder(cluster: Clients, farm_toml: Path, order: FolderOrder, operator: Operator) -> Steps[None]:
-    """Check a cluster folder on all nodes, and then apply it. `farm_toml` is the path of this node's file."""
+    """Check the folder that `order` names on all nodes, then make the cluster's configuration match it.
+
+    Yields the progress. A dry run only shows the difference. `farm_toml` is the path of this node's file, and
+    `operator` is asked before ports are opened or modules removed.
+    """
     yield from _FolderRun(cluster.patient(_ANSWER_S), farm_toml, order, operator).run()
 
 
@@ -116,7 +120,10 @@ class _FolderRun:
     # -- before anything changes ------------------------------------------------------------------------------------
 
     def _preview(self, now: InForce, staged: StagedFolder, *, is_shown: bool = True) -> Steps[None]:
-        """Have all nodes check the staged files, and show the difference and what applying it disturbs."""
+        """Have all nodes check the `staged` files, and yield their difference from the files in force, `now`.
+
+        The difference includes what applying it disturbs. Without `is_shown` the files are only checked.
+        """
         parts = []
         if staged.files != now.files:
             compare = partial(
@@ -202,7 +209,7 @@ class _FolderRun:
         yield Progress("primary", f"{name} serves on {first}", first)
 
     def _publish(self, staged: StagedFolder) -> Steps[None]:
-        """Publish the shared paths that have no version yet."""
+        """Publish the shared paths of `staged` that have no version yet. A dry run only names them."""
         config = staged.config
         if not config.shared:
             return

@@ -34,7 +34,7 @@ _APPLE_DOUBLE = b"\x00\x05\x16\x07"
 def unpack(stream: IO[bytes]) -> tuple[Path, str]:
     """Unpack a release's archive from `stream` into a temporary folder. Raises FarmError.
 
-    Return the release's folder, for `remove_unpacked`, and the name that this folder has in the archive.
+    Return the release's folder, for `remove_unpacked`, and the name that this folder has in the archive, or "".
 
     `tar c build` begins with the folder that holds all the rest. That is the release, as with `tar -C build -c .`.
     """
@@ -138,7 +138,7 @@ def _safe_entry_path(text: str) -> PurePosixPath:
 
 
 def _is_added_by_macos(name: PurePosixPath, first_piece: bytes) -> bool:
-    """Return whether the archive entry `name` is metadata that macOS has added for its own use.
+    """Return whether the archive entry `name`, whose contents begin with `first_piece`, is metadata of macOS.
 
     A `.DS_Store` would show visitors the names in its folder.
     """

@@ -84,7 +84,11 @@ class ArchiveEntry:
 
 
 def read_entries(stream: IO[bytes], scratch: Path) -> Generator[ArchiveEntry]:
-    """Yield the entries of the archive in `stream`. Raises FarmError, and OSError if a zip does not fit `scratch`."""
+    """Yield the entries of the tar or zip archive in `stream`, which may be compressed.
+
+    A zip is first copied to a temporary file in the folder `scratch`, and OSError is raised if it does not fit. Raises
+    FarmError for a damaged, too large or unknown archive.
+    """
     with _reporting_damage():
         data = _decompressed(_CountedStream(stream))
     if _is_tar(data.head):
@@ -99,7 +103,7 @@ def read_entries(stream: IO[bytes], scratch: Path) -> Generator[ArchiveEntry]:
 
 
 def read_piece(contents: IO[bytes]) -> bytes:
-    """Return the next bytes of a file in the archive; none at its end. Raises FarmError."""
+    """Read up to 1 MiB from an archived file's `contents`; empty at its end. Raises FarmError if it is damaged."""
     with _reporting_damage():
         return contents.read(PIECE_BYTES)
 
@@ -215,7 +219,10 @@ def _zip_entry(archive: zipfile.ZipFile, entry: zipfile.ZipInfo) -> Iterator[Arc
 
 
 def _zip_name(entry: zipfile.ZipInfo) -> str:
-    """Return an entry's path. zipfile takes an unmarked name for code page 437, but macOS and Linux write their own."""
+    """Return the path of the zip's `entry`, decoded correctly and with forward slashes.
+
+    zipfile takes an unmarked name for code page 437, but macOS and Linux write their own encoding.
+    """
     name = entry.orig_filename
     if not entry.flag_bits & _ZIP_UTF8:
         stored = name.encode("cp437")

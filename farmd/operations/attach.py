@@ -27,7 +27,11 @@ def begin(cluster: Clients, order: ReleaseOrder) -> str:
 
 
 def publish_or_roll_back(cluster: Clients, order: ReleaseOrder, *, scan: bool = False) -> Steps[None]:
-    """Publish or roll back shared paths: node by node if the sync agent asks for that, else on all nodes at once."""
+    """Publish or roll back shared paths as `order` says, and yield the progress.
+
+    This goes node by node if the sync agent asks for that, and otherwise on all nodes at once. With `scan`, the agent
+    reads all files to find the changes.
+    """
     wanted: dict[str, Any] = {"version": order.version, "note": order.note, "accept": order.accept, "scan": scan}
     try:
         job = FollowedJob(cluster, order.action, order.paths or (), prefers_turns=True, **wanted)

@@ -38,9 +38,10 @@ _RELOAD_S = 60.0
 
 
 def apply(cluster: Clients, *, shows_difference: bool = True, **wanted: Any) -> Steps[None]:
-    """Commit the next configuration revision, wait until it and its voters are in force, and report that.
+    """Commit the next configuration revision, wait until it and its voters are in force, and yield the progress.
 
-    `wanted` are the arguments of `Client.change_configuration`.
+    `wanted` are the arguments of `Client.change_configuration`. With `shows_difference`, the steps include the
+    difference, the warnings and the revision's number.
     """
     answer = yield from commit(cluster, shows_difference=shows_difference, **wanted)
     revision, difference = answer.data["revision"], answer.data["difference"]
@@ -55,7 +56,11 @@ def apply(cluster: Clients, *, shows_difference: bool = True, **wanted: Any) -> 
 
 
 def commit(cluster: Clients, *, shows_difference: bool = False, **wanted: Any) -> Steps[Answer[dict[str, Any]]]:
-    """Commit the next configuration revision, wait until it is in force on this node, and return farmd's answer."""
+    """Commit the next configuration revision, wait until it is in force on this node, and return farmd's answer.
+
+    `wanted` are the arguments of `Client.change_configuration`. With `shows_difference`, also yield the difference, the
+    warnings and the revision's number.
+    """
     client = patient_client(cluster)
     answer = yield from slow_call(lambda: _submit(client, wanted), "the nodes to agree")
     revision = answer.data["revision"]
@@ -69,9 +74,10 @@ def commit(cluster: Clients, *, shows_difference: bool = False, **wanted: Any) -
 
 
 def before_last_change(cluster: Clients) -> int:
-    """Return the number of the revision that undoes an operator's last change.
+    """Return the number of the revision to which a rollback must go to undo an operator's last change.
 
-    A rollback request with that number is safe to retry.
+    A rollback request with that number is safe to retry. Raises Refused if that change is undone already, that revision
+    was never confirmed, or this node's files have an unapplied edit.
     """
     revision = _before_last_change(configuration := cluster.client().configuration().data)
     if not (configuration.get("is_reloaded") or configuration["revision"]["confirm_s"]):
@@ -81,7 +87,10 @@ def before_last_change(cluster: Clients) -> int:
 
 
 def preview_rollback(cluster: Clients, target: int, **wanted: Any) -> Steps[None]:
-    """Yield the difference that a rollback to revision `target` would make. Raises NotFound for no such revision."""
+    """Yield the difference that a rollback to revision `target` would make, if any. Changes nothing.
+
+    `wanted` are further arguments of `Client.compare_configuration`. Raises NotFound if there is no such revision.
+    """
     client = patient_client(cluster)
     client.revision(target)
     difference = ""
@@ -92,7 +101,10 @@ def preview_rollback(cluster: Clients, target: int, **wanted: Any) -> Steps[None
 
 
 def reload(cluster: Clients) -> Steps[None]:
-    """Have one node read its files again, and wait for its next farmd if it restarts."""
+    """Have the node of `cluster` read its configuration files again, and wait for its next farmd if it restarts.
+
+    Raises FarmError if the reload is not accepted, or takes over a minute.
+    """
     client = patient_client(cluster)
     answer = client.reload()
     if not (yield from wait(lambda: _has_reloaded(client), _RELOAD_S)):
@@ -123,7 +135,10 @@ def patient_client(cluster: Clients) -> Client:
 
 
 def wait_in_force(cluster: Clients, made: int) -> Steps[Mapping[str, Any]]:
-    """Wait until revision `made` is in force on this node, and return farmd's configuration. farmd may restart."""
+    """Wait until revision `made` is in force on this node or superseded, and return farmd's configuration.
+
+    farmd may restart meanwhile. Raises FarmError after about a minute.
+    """
     now: Mapping[str, Any] = {}
 
     def is_settled() -> bool:
@@ -145,9 +160,10 @@ def wait_in_force(cluster: Clients, made: int) -> Steps[Mapping[str, Any]]:
 
 
 def wait_for_voters(cluster: Clients, achieved: str, most_s: float = math.inf) -> Steps[None]:
-    """Wait until the voters of farm.toml are in force, unless most of them are away.
+    """Wait until the voters of farm.toml are in force, for 30 s or `most_s`, whichever is shorter.
 
-    `achieved` says what has succeeded already; the error for a timeout begins with it.
+    If the change only waits for something that is no error, as when most voters are away, yield a note instead. A
+    timeout raises VOTERS_LATE, whose text begins with `achieved`: what has succeeded already.
     """
     waiting: ProblemData | None = None
 
@@ -165,7 +181,10 @@ def wait_for_voters(cluster: Clients, achieved: str, most_s: float = math.inf) -
 
 
 def _refuse_beside_an_edit(client: Client, target: int) -> None:
-    """Raise Refused if this node's files have an unapplied edit, which a rollback may be meant to undo instead."""
+    """Raise Refused if this node's files have an unapplied edit, which a rollback may be meant to undo instead.
+
+    `target` is the revision of the rollback, for the error's text.
+    """
     difference = ""
     with suppress(FarmError):  # An error in the files must not prevent a rollback.
         difference = client.compare_configuration().data["difference"]

@@ -62,9 +62,10 @@ class InForce:
 
 
 def export(now: InForce, folder: Path, *, replaces: bool) -> list[str]:
-    """Write the cluster's settings and modules into `folder`, and return the modules' names.
+    """Write the cluster's settings and modules, `now`, into `folder`, and return the modules' names.
 
-    Only the caller can read the files, as on a node. A revision does not know which of them hold secrets.
+    An earlier export there is replaced only with `replaces`; otherwise FarmError is raised. Only the caller can read
+    the files, as on a node. A revision does not know which of them hold secrets.
     """
     if folder.resolve() == now.config.path.resolve().parent:
         raise cluster_folder.EXPORT_INTO_CONFIGURATION.error(folder=folder)
@@ -100,7 +101,11 @@ class StagedFolder:
 
 
 def stage_folder(folder: Path, now: InForce, staging: Path, plan: PlanModule, *, prunes: bool) -> StagedFolder:
-    """Build the cluster's next files in the empty folder `staging`. Raises FarmError, with the place in `folder`."""
+    """Build in the empty folder `staging` the cluster's next files, from those in force (`now`) and those in `folder`.
+
+    Return them checked. `plan` turns a template into a module. With `prunes`, modules that `folder` lacks are left out.
+    Raises FarmError, which names the place in `folder`.
+    """
     if not ((folder / FARM_TOML).exists() or (folder / MODULES).is_dir()):
         raise cluster_folder.NOT_A_CLUSTER_FOLDER.error(folder=folder)
     remarks: list[str] = []
@@ -177,9 +182,11 @@ def _template_in(source: Path) -> TemplateFile:
 def _write_planned(
     template: TemplateFile, source: Path, target: Path, existing: ModuleConfig | None, plan: PlanModule
 ) -> list[str]:
-    """Plan a module from `template`, write its module.toml into `target`, and return the plan's notes.
+    """Have `plan` make a module from `template`, write its module.toml into `target`, and return the plan's notes.
 
-    An `existing` module only gets the settings that it lacks.
+    `source` is the template's folder. An `existing` module only gets the settings that it lacks, and an existing mirror
+    module stays as it is. No notes are returned for a mirror, or if nothing changes. Raises FarmError if `template`
+    contradicts `existing`.
     """
     if existing is not None and (key := _differing_key(template, existing)):
         raise cluster_folder.TEMPLATE_DIFFERS.error(file=source / TEMPLATE_FILE, module=existing.name, key=key)

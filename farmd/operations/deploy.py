@@ -31,9 +31,10 @@ _NOUNS = {"deploy": "deployment", "publish": "publication", "rollback": "rollbac
 
 
 def find_target(cluster: Clients, source: str, target: str | None) -> str:
-    """Return the shared directory that a deployment of `source` replaces. Raises FarmError if that is unclear.
+    """Return the shared directory that a deployment of the folder `source` replaces. Raises FarmError if unclear.
 
-    Without a `target` that is the only shared path, if `source` looks like it.
+    A given `target` is returned if it lies in a shared path. Without a `target`, the only shared path is taken, if
+    `source` looks like it.
     """
     answer = cluster.client().sync()
     shared = [path["directory"] for path in answer.data["paths"] if not path["is_certbots"]]
@@ -49,7 +50,10 @@ def find_target(cluster: Clients, source: str, target: str | None) -> str:
 
 
 def _resembles(source: str, directory: str) -> bool:
-    """Return whether `source` has most of the names in `directory`. One site must not replace all of /var/www."""
+    """Return whether the folder `source` has most of the names in `directory`, or `directory` is empty.
+
+    One site must not replace all of /var/www. The result is False if a folder cannot be read.
+    """
     try:
         present = set(os.listdir(directory))
         return not present or 2 * len(present.intersection(os.listdir(source))) > len(present)
@@ -83,7 +87,10 @@ def run_release_order(cluster: Clients, order: ReleaseOrder) -> Steps[None]:
 
 
 def _set_edit_aside(cluster: Clients, paths: list[str], roll: str) -> Steps[None]:
-    """Set aside this node's rejected edit of `paths`. Left in place, it would be loaded at the next reload."""
+    """Move this node's rejected edit of the shared `paths` aside. Left in place, it would be loaded at the next reload.
+
+    `roll` identifies the rolling operation. Yields where the edit has gone, or a warning if that fails.
+    """
     try:
         steps = run(sync(cluster, "discard", paths, roll=roll))
     except FarmError as error:
@@ -162,9 +169,10 @@ class _Rollout:
         self._is_proven |= bool(checks and well_served(self._leases.state(node)))
 
     def _check(self, node: str) -> Steps[int]:
-        """Check `node` after its switch, and return the number of checks that have passed. Raises FarmError.
+        """Check `node` after its switch to the release, and return how many checks have passed. Raises FarmError.
 
-        A new release must pass all checks. An edit or a rollback must only break none.
+        A new release must pass all checks. An edit or a rollback must only break none, and with `--accept unhealthy` it
+        may. Modules that had failed before and were given up are started first.
         """
         failed_before = self._release.failing.get(node, set())
         yield from self._roll.start_given_up(node, (module for module, _ in failed_before))

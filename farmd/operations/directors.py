@@ -32,7 +32,11 @@ def start_directors(survey: VipSurvey, command: str) -> Steps[None]:
 
 
 def _switch_directors(survey: VipSurvey, verb: str, command: str, is_done: Callable[[set[str]], bool]) -> Steps[None]:
-    """Have the directors `verb` ("start" or "stop"), and wait until `is_done` accepts the VIPs that answer ARP."""
+    """Start or stop (`verb`) the LVS directors by the shell `command`, or ask the operator to if it is empty.
+
+    Then wait until `is_done` accepts the set of the VIPs in `survey` for which a host answers ARP. Raises
+    DIRECTORS_NOT_SWITCHED if the command fails or the wait times out.
+    """
 
     def has_happened() -> Steps[bool]:
         """Ask the nodes which VIPs answer ARP, and return whether that is the awaited state."""
