@@ -30,7 +30,7 @@ def publish_or_roll_back(cluster: Clients, order: ReleaseOrder, *, scan: bool = 
     """Publish or roll back shared paths as `order` says, and yield the progress.
 
     This goes node by node if the sync agent asks for that, and otherwise on all nodes at once. With `scan`, the agent
-    reads all files to find the changes.
+    looks at every file for changes, not only at those that inotify names.
     """
     wanted: dict[str, Any] = {"version": order.version, "note": order.note, "accept": order.accept, "scan": scan}
     try:
