@@ -56,9 +56,11 @@ class RemovedMirrors(Controller):
         emit: EmitAbout,
         moved: Collection[ModuleConfig] = (),
     ) -> None:
-        """Set up the removal. `known` names the configured mirror modules; `folder` holds each module's saved state.
+        """Set up the removal of mirrors whose modules are no longer in the configuration at `farm_toml`.
 
-        `moved` are the modules with a mirror on two other nodes.
+        The mirror of a module is recognized by having its keys below the folder `keys`. `known` names this node's
+        configured mirror modules, and `moved` are those whose mirror is now on two other nodes. `folder` holds each
+        module's saved state.
         """
         super().__init__()
         self._moved = {module.name: module for module in moved}
@@ -69,9 +71,10 @@ class RemovedMirrors(Controller):
         """The mirrors whose removal was tried. The application is stopped only for the first try: it may take days."""
 
     def names(self) -> list[str]:
-        """Return the names of the mirrors whose modules were removed. A module whose folder is only missing is not.
+        """Return the names of this node's mirrors whose modules were removed, or have moved to other nodes.
 
-        That folder may be missing although an earlier version is kept, if a full disk has kept farmd from restoring it.
+        A module that the newest revision still has does not count. Its folder may be missing although an earlier
+        version is kept, if a full disk has kept farmd from restoring it.
         """
         unknown = set(self._mirrors.of_modules(self._keys)).difference(self._known)
         removed = {name for name in unknown if name in self._moved or is_put_aside(self._farm_toml, name)}
@@ -96,7 +99,9 @@ class RemovedMirrors(Controller):
     async def _services_to_keep(self, name: str) -> list[str]:
         """Return the services of the former module `name` that must run on here without its mirror.
 
-        Raises FarmError while nobody knows which node is primary.
+        That is so only if an undo removed the module while it ran here on the data that count. Otherwise the list is
+        empty and the module's saved state is deleted; a module that has moved is also stopped. Raises FarmError while
+        nobody knows which node is primary.
         """
         if name in self._moved:
             await self._give_up_replica(self._moved[name])
@@ -126,9 +131,10 @@ class RemovedMirrors(Controller):
         memory.forget(self._folder / name)
 
     def _is_taken_back(self, name: str) -> bool:
-        """Return whether the module `name` vanished by the undo of an unconfirmed change.
+        """Return whether the module `name` may have vanished by the undo of an unconfirmed change.
 
-        `module remove` is refused while a change waits for `confirm`, so it cannot have been the cause.
+        `module remove` is refused while a change waits for `confirm`, so it cannot have been the cause. Always True in
+        a cluster that was set up by hand.
         """
         archive = archive_of(self._farm_toml)
         if not (self._farm_toml.parent / AUTHORITY).exists() or (newest := archive.newest()) is None:
@@ -169,7 +175,12 @@ class RemovedMirrors(Controller):
         return ()
 
     async def _remove_mirror(self, name: str, units: list[str]) -> None:
-        """Remove the mirror `name`, stopping `units` before and starting them again afterwards. Raises FarmError."""
+        """Remove the mirror `name` and the module's systemd overrides, stopping `units` first and restarting them
+        after.
+
+        The units stay stopped if the files remain inside the mirror's image. Units that farmd had disabled at boot are
+        enabled again. Raises FarmError.
+        """
         failure, disabled = None, disabled_units(self._mirrors.folder(name)) if units else []
         try:
             for unit in reversed(units):

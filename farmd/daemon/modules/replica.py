@@ -27,7 +27,10 @@ _ROLES = {
 
 
 def promote_command(name: str, accept: str = "") -> str:
-    """Return the farmctl command that promotes the mirror `name`, in backticks for a message."""
+    """Return the farmctl command that promotes the mirror `name`, in backticks for a message.
+
+    `accept`, if given, becomes its option `--accept`, which names the loss of data to accept.
+    """
     return f"`farmctl node promote {name}{f' --accept {accept}' if accept else ''}`"
 
 
@@ -43,9 +46,11 @@ def without_register(peer: str, mirror: MirrorConfig) -> WaitReason | None:
 
 
 def beside_serving_peer(replica: ReplicaSeen, peer: str, mirror: MirrorConfig) -> ReplicaSeen:
-    """Return `replica` with a reason to wait, if it is unconnected while the view gives the clients to `peer`.
+    """Return the state `replica` with a reason to wait added, if the serving node `peer` has no connection to it.
 
-    Without a tiebreaker, only the view shows which node serves.
+    Call it while the view gives the clients to `peer`: without a tiebreaker, only the view shows which node serves. The
+    state is unchanged unless the replica is idle and needs no repair, and either `mirror` has no tiebreaker or the
+    replica waits already.
     """
     # With a tiebreaker a promotable replica gets no obstacle: it must take over if only the peer's mirror has died.
     is_kept_back = mirror.arbiter == "operator" or replica.wait_reason is not None

@@ -120,7 +120,10 @@ class RollingNode(Controller):
         self._apply_lease()
 
     async def step(self) -> StepResult:
-        """Give up the rolling operation's lease once it has expired, unless its script still runs."""
+        """End a rolling operation's hold on this node once its lease has expired, unless its script still runs.
+
+        The node then takes its clients again.
+        """
         lease = self._lease
         if lease.ident and boot_ns() >= lease.until_ns and not self._script_runs():
             if lease.until_ns:
@@ -137,8 +140,10 @@ class RollingNode(Controller):
     # -- what follows from the lease --------------------------------------------------------------------------------
 
     def _set_lease(self, lease: RollLease) -> None:
-        """Make `lease` the present lease: save it, apply it, and reset the measurements if it is
-        another operation's.
+        """Make `lease` the present hold of a rolling operation on this node: save it and put its stage into effect.
+
+        An empty `RollLease` ends the hold. If it is another operation's than before, the canary's measurements are
+        reset.
         """
         before = self._lease
         if (before.stage is RollStage.OUT) != (lease.stage is RollStage.OUT):
@@ -154,7 +159,11 @@ class RollingNode(Controller):
         self.wake()
 
     def _apply_lease(self) -> None:
-        """Withdraw groups, limit weights and mark modules as being rolled, as the present lease's stage demands."""
+        """Put the present stage of the rolling operation into effect on this node.
+
+        While the node drains or is out, the concerned groups get no clients here; a canary's weights are limited.
+        Modules are told whether their failures are the operation's to mend.
+        """
         lease = self._lease
         before = self._withdrawn
         is_away = lease.stage in (RollStage.DRAINING, RollStage.OUT)
@@ -175,7 +184,9 @@ class RollingNode(Controller):
             supervisor.set_rolled(lease.stage in _ON_TRIAL and name in (*lease.concerned, *lease.checked))
 
     def _log_step(self, *, has_begun: bool) -> None:
-        """Log that this node's step in the operation has begun or ended, and reset the balancing's history.
+        """Log for each concerned module that this node's step in a rolling operation `has_begun`, or else has ended.
+
+        Also resets the load balancing's history of the concerned groups.
 
         The events tell the stories that what happens now is planned.
         """
@@ -189,7 +200,9 @@ class RollingNode(Controller):
             self._balancing.forget(self._concerned_groups().values())
 
     def _concerned_groups(self) -> dict[str, int]:
-        """Return the index of each shared group that the operation concerns, by name."""
+        """Return the index, by name, of each group that the rolling operation concerns and whose
+        clients nodes share.
+        """
         config = self._config
         used = sorted({*config.proxied, *(rule.group for rule in config.rules)}.intersection(shared_groups(config)))
         return {name: group for group in used if (name := config.groups[group].name) in self._lease.concerned}
@@ -199,7 +212,10 @@ class RollingNode(Controller):
         return bool(groups := set(self._concerned_groups().values())) and groups <= self._config.proxied.keys()
 
     def _vacated(self, now: Snapshot) -> list[int]:
-        """Return the withdrawn groups whose new clients go to other nodes already."""
+        """Return the indexes of the groups that the rolling operation drains here, and whose new clients go elsewhere.
+
+        `now` is the cluster's snapshot.
+        """
         me = self._config.me.id
         return [group for group in self._withdrawn if not now.report.bitmaps[group].own and not now.serves(me, group)]
 
@@ -241,7 +257,9 @@ class RollingNode(Controller):
     # -- the API ----------------------------------------------------------------------------------------------------
 
     def _require_lease(self, request: Request) -> RollLease:
-        """Return the lease of the operation that `request` names. Raises FarmError if it has lapsed."""
+        """Return the lease of the rolling operation that `request` names. Raises FarmError if it does not hold this
+        node.
+        """
         if request.path_params["roll"] != self._lease.ident or not self._lease.until_ns:
             raise rolling.ROLL_LAPSED.error(me=self._config.me.name, lease_s=ROLL_LEASE_S)
         return self._lease
@@ -294,7 +312,11 @@ class RollingNode(Controller):
         )
 
     async def _count_remaining(self, now: Snapshot, groups: list[int]) -> int | None:
-        """Return how many connections and proxied requests of `groups` are left; None behind an external balancer."""
+        """Return how many connections and proxied requests of `groups` this node still has in a rolling drain.
+
+        `now` is the cluster's snapshot. Return None if connections cannot be counted, as behind an external load
+        balancer.
+        """
         requests = await self._proxied.waiting(now, groups)
         if not any(rule.group in groups for rule in self._config.rules):
             return requests

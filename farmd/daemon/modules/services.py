@@ -65,11 +65,10 @@ class StraySweep:
         self._due_s = 0.0
 
     async def poll(self, *, is_forbidden: bool, at_once: bool = False, but: Set[str] = frozenset()) -> None:
-        """Stop the module's services, at once and then every `_POLL_S`, while the application `is_forbidden` here.
+        """Stop the module's services if the application `is_forbidden` on this node. Raises FarmError.
 
-        Raises FarmError.
-
-        Spares the units in `but`. Does nothing while farmd runs the module here, or while its checks are paused.
+        That is done at the first such call and then at most every `_POLL_S` seconds; with `at_once`, now. The units in
+        `but` are spared. Does nothing while farmd runs the module here, or while its checks are paused.
         """
         now_s = time.monotonic()
         if self._supervisor.machine.runs or self._supervisor.is_paused or not is_forbidden:

@@ -66,7 +66,11 @@ class ModuleShares(Controller):
         emit: EmitAbout,
         note_others: Callable[[str, bool], None],
     ) -> None:
-        """Set up the shares. `note_others` is told whether another node serves a module that runs on all nodes."""
+        """Prepare to tell the engine which modules on this node want clients.
+
+        `pairs` has the placements of the mirror modules, by name. `note_others` is called with the name of a module
+        that runs on all nodes, and whether another node serves it.
+        """
         super().__init__()
         self._config, self._note_others = config, note_others
         self._engine = engine
@@ -85,8 +89,9 @@ class ModuleShares(Controller):
         eligibility.subscribe(self.wake)  # The weight must come back with the health.
 
     def set_serving(self, module: ModuleConfig, serves: bool, reason: str, *, is_commanded: bool) -> None:
-        """Record whether this node `serves` the clients of `module`, log the `reason`, and report
-        the module's health.
+        """Record whether this node `serves` the clients of `module`, log the `reason`, and report the module's health.
+
+        `is_commanded` says that a command has stopped the module, so that this counts as no failure.
         """
         if module.name in self._groups:
             if module.name in self._begun:  # Else farmd has just begun, and no clients have moved.
@@ -103,7 +108,7 @@ class ModuleShares(Controller):
         self._begun.add(module.name)
 
     def after_run(self) -> None:
-        """Cancel the tasks that run beside the steps."""
+        """Cancel the tasks that are still taking over mirror modules' clients, once this controller has stopped."""
         self._tasks.cancel()
 
     async def step(self) -> StepResult:
@@ -116,7 +121,11 @@ class ModuleShares(Controller):
         return StepResult()
 
     async def _apply_intent(self, group: int, intent: _Intent, report: EngineReport) -> None:
-        """Apply a module's `intent` to `group`: flush its health and limit its weight, or move a mirror's clients."""
+        """Make the engine follow `intent`, which says whether a module on this node wants the clients of `group`.
+
+        For a module on all nodes, send its health and limit its weight; for a mirror module, take or give up the
+        clients. A single instance is left alone. `report` is the engine's current report.
+        """
         if intent.module.has_one_owner:
             if intent.module.pair is not None:
                 await self._apply_mirror_intent(group, intent, report)
@@ -132,7 +141,10 @@ class ModuleShares(Controller):
             self._weights.limit(group, MODULE, self._limit(intent, is_last=is_last))
 
     async def _apply_mirror_intent(self, group: int, intent: _Intent, report: EngineReport) -> None:
-        """Give up or take a mirror's clients. Taking runs as a task: it asks the register, which may be slow."""
+        """Give up this node's weight in a mirror module's `group`, or take all its clients, as `intent` wants.
+
+        Taking runs as a background task, because it first asks the register, which may be slow.
+        """
         if not intent.serves or not owner_weights(self._config, report, group, serves=True):
             self.yielded.discard(intent.module.name)
         if not intent.serves:
@@ -166,9 +178,10 @@ class ModuleShares(Controller):
                     self.wake()
 
     async def _yields_to_rival(self, group: int, name: str, report: EngineReport) -> bool:
-        """Return whether the clients of the module `name` stay with another primary, also while it restarts.
+        """Return whether the clients of the mirror module `name` must stay with the peer, which is primary too.
 
-        Otherwise two primaries would take the clients by turns, and each replica would get a part of their commits.
+        The answer is remembered in `yielded`, and holds while the peer's farmd restarts. Otherwise two primaries would
+        take the clients of `group` by turns, and each replica would get a part of their commits.
         """
         has_none = report.view is not None and not report.view.weight(group, self._config.me.id)
         are_served = Snapshot(self._config, report).others_serve(group)
@@ -182,10 +195,10 @@ class ModuleShares(Controller):
         return name in self.yielded
 
     def _limit(self, intent: _Intent, *, is_last: bool) -> WeightLimit | None:
-        """Return the limit on this node's weight for `intent`, or None for no limit.
+        """Return the limit on this node's weight for a module's `intent`, or None for no limit.
 
-        The weight rises in steps during a slow start. It is 0 if the node `is_last` of all, unhealthy, and must refuse
-        clients then.
+        The limit rises in steps during a slow start. It is 0 if the module is unhealthy, is configured to refuse
+        clients when all nodes fail, and this node `is_last`: it still has clients because no node is healthy.
         """
         module = intent.module
         if not intent.serves:
@@ -201,9 +214,10 @@ class ModuleShares(Controller):
 async def own_group(
     engine: EngineSupervisor, config: FarmConfig, report: EngineReport, group: int, serves: bool, weight: int = _WHOLE
 ) -> None:
-    """Make this node the only owner of `group` if it `serves`, or give its weight up. See `owner_weights`.
+    """Ask the engine to make this node the only owner of `group`, with `weight`, if it `serves`; else to give it up.
 
-    All requests go out at once, so that one view can hold them all.
+    Nothing is requested without a lease, or if the view in `report` is so already; see `owner_weights`. All requests go
+    out at once, so that one view can hold them all.
     """
     wanted = owner_weights(config, report, group, serves=serves, own=weight).items()
     requests = (engine.request(SetWeight(member, weight, group)) for member, weight in wanted)
@@ -213,11 +227,11 @@ async def own_group(
 def owner_weights(
     config: FarmConfig, report: EngineReport, group: int, *, serves: bool, own: int = _WHOLE
 ) -> dict[NodeId, int]:
-    """Return the weights to request, by node, in a `group` that one node serves alone.
+    """Return the weights to request, by node, in a `group` that one node serves alone; only those that must change.
 
-    If this node `serves`, it takes the weight from all others. Otherwise it only gives up its own weight. Without a
-    lease it asks for nothing: its view may be old, and another node may have taken over. If the engine doubts the
-    view, this node asks for the weight that it has: that is how it vouches (`farmd.cluster.protocol.vouching`).
+    If this node `serves`, it takes the weight `own`, and all others get 0. Otherwise it only gives up its own weight.
+    Without a lease it asks for nothing: its view may be old, and another node may have taken over. If the engine doubts
+    the view, this node asks for the weight that it has: that is how it vouches (`farmd.cluster.protocol.vouching`).
     """
     view, me = report.view, config.me.id
     if view is None or me not in view.members or not report.has_lease:
