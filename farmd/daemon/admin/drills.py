@@ -306,7 +306,7 @@ class ModulesHere(Protocol):
     async def command(self, name: str, verb: str, cause: str) -> Operation:
         """Give the command `verb`, such as "swap", to the module `name` on this node. Raises FarmError.
 
-        `cause` is the reason that is logged with the command, and may be empty.
+        `cause` is empty for a planned command. A stop or restart with a `cause` counts as a failure.
         """
 
 
@@ -321,10 +321,7 @@ class TimedSwaps(Controller):
     """
 
     def __init__(self, config: FarmConfig, modules: ModulesHere, nodes: ClusterNodes) -> None:
-        """Give the command `verb`, such as "swap", to the module `name` on this node. Raises FarmError.
-
-        `cause` is empty for a planned command. A stop or restart with a `cause` counts as a failure.
-        """
+        """Declare the routes that start a timed switchover of one of this node's `modules`, and return its timing."""
         super().__init__()
         self.name = "timed swaps"
         path = "/v1/drills/{module}/swap"

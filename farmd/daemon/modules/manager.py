@@ -454,8 +454,8 @@ class ModuleManager(Controller):
         """Carry out the command `verb`, such as start, stop, pause or swap, for the module `name`. Raises FarmError.
 
         `cause` is empty for a person's command; a stop or restart with a `cause` counts as a failure. `accept` and
-        `force` apply only to the promotion `prim`: `accept` names the loss of data that the user accepts, and `force`
-        is passed to the mirror's agent.
+        `force` apply only to the promotion `prim`: `accept` names the loss of data that the user accepts, and with
+        `force` an empty replica may replace the peer's files.
         """
         supervisor = self.supervisor(name)
         if verb in _PAIR_COMMANDS:
@@ -488,11 +488,11 @@ class ModuleManager(Controller):
         return self._trials[name]
 
     async def _command_pair(self, name: str, verb: str, cause: str, accept: str, *, force: bool) -> Operation:
-        """Carry out `verb` for the mirror module `name`: switchover (`swap`), promotion (`prim`) or standby drill
-        (`trial`).
+        """Begin a switchover (`verb` "swap"), promotion ("prim") or standby drill ("trial") of a mirror module.
 
-        `cause` is the reason for the log, "" for a person's command. For a promotion, `accept` names the loss of data
-        that the user accepts, and `force` is passed to the mirror's agent. Raises FarmError if the command is refused.
+        `name` is the module, and `cause` the reason for the log, "" for a person's command. For a promotion, `accept`
+        names the loss of data that the user accepts, and with `force` an empty replica may replace the peer's files.
+        Raises FarmError if the command is refused.
         """
         pair, supervisor = self.pair(name), self.supervisor(name)
         if verb == "prim" and supervisor.has_begun and not supervisor.machine.wanted:
