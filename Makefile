@@ -13,7 +13,7 @@ FAST := tests/unit tests/released tests/sim tests/packet tests/native/test_kerne
 	tests/metrics/test_promtool.py
 REAL := tests/servers/test_second_python.py tests/lab/test_serving.py tests/lab/test_faults.py::test_link_loss \
 	tests/lab/test_faults.py::test_a_minority_serves_nothing tests/mirror/test_tls.py
-# SEED=N repeats a run, WHOLE=1 runs every case of each fault matrix, SHARD=I/N one part, and RECORD=1 keeps the durations.
+# SEED=N repeats a run, WHOLE=1 runs all files and cases, SHARD=I/N one share of them, and RECORD=1 keeps the durations.
 # RESUME=1 finishes the last run of this commit.
 LONG := $(BIN)/python -m tests.long $(if $(SEED),--seed $(SEED)) $(if $(WHOLE),--whole) \
 	$(if $(SHARD),--shard $(SHARD)) $(if $(RECORD),--record) $(if $(RESUME),--resume)
@@ -30,7 +30,7 @@ help:
 	@echo "make check     style and types only"
 	@echo "make acceptance  the package as users meet it: Debian's kernels, an upgrade, a power cut, the first pages (as root)"
 	@echo "make test-changed  the slow tests of the packages that differ from the upstream main, or from BASE=COMMIT (as root)"
-	@echo "make test-long the slow tests, in one run that reports all failures and durations (as root); these three are parts of it:"
+	@echo "make test-long an hour of the slow tests, or all with WHOLE=1 (as root); these three are among them:"
 	@echo "make mirror    the mirror: real processes, four databases, faults, kills"
 	@echo "make servers   whole Debian servers with systemd on this machine: packages, reboots, power cuts"
 	@echo "make console   all pages in a real browser, with axe-core"

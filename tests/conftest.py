@@ -60,40 +60,24 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Keep only some cases of each test that is marked `rotates(count)`. Successive seeds go through all of them.
 
-    With `by`, only that parameter rotates. The tests of a file that name one `group` are one matrix; with `by="file"`,
-    the group's cases are whole files.
+    With `by`, only that parameter rotates. The tests of a file that name one `group` are one matrix.
     """
     seed = config.getoption("--rotate")
     if seed is None:
         return
-    # Files first. A matrix inside one goes on only when its file has had a turn, or some cases would never come.
-    files = _matrices(items, of_files=True)
-    resting = [item for count, cases in files for item in _resting(cases, count, seed)]
-    turns = {
-        tests[0].path: (seed * count + count - 1 - number) // len(cases)
-        for count, cases in files
-        for number, tests in enumerate(cases)
-    }
-    for count, cases in _matrices([item for item in items if item not in resting], of_files=False):
-        resting += _resting(cases, count, turns.get(cases[0][0].path, seed))
+    resting = [item for count, cases in _matrices(items) for item in _resting(cases, count, seed)]
     config.hook.pytest_deselected(items=resting)
     items[:] = [item for item in items if item not in resting]
 
 
-def _matrices(items, *, of_files):
+def _matrices(items):
     """Return each matrix as the number of its cases that run, and the tests of each case."""
     matrices = {}
     for item in items:
-        marks = (mark for mark in item.iter_markers("rotates") if (mark.kwargs.get("by") == "file") == of_files)
-        if (mark := next(marks, None)) is None:
-            continue
-        if of_files:
-            name = mark.kwargs["group"]
-            case = item.path
-        else:
+        if mark := item.get_closest_marker("rotates"):
             name = (item.path, mark.kwargs.get("group", item.originalname))
             case = item.callspec.params[mark.kwargs["by"]] if "by" in mark.kwargs else item.nodeid
-        matrices.setdefault((name, *mark.args), {}).setdefault(case, []).append(item)
+            matrices.setdefault((name, *mark.args), {}).setdefault(case, []).append(item)
     return [(count, list(cases.values())) for (_, count), cases in matrices.items()]
 
 

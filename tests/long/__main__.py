@@ -32,13 +32,13 @@ def _options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.long", description=__doc__)
     parser.add_argument("paths", nargs="*")
     parser.add_argument("--seed", type=int, help="repeat the run of this seed")
-    parser.add_argument("--whole", action="store_true", help="run every case of each fault matrix")
+    parser.add_argument("--whole", action="store_true", help="run all files, and every case of each fault matrix")
     parser.add_argument("--resume", action="store_true", help="leave out the files that have passed on this commit")
     parser.add_argument("--quick", action="append", default=[], metavar="PATH", help="`make test` runs this already")
     parser.add_argument("--changed", action="store_true", help="run the tests of what differs from the upstream main")
     parser.add_argument("--base", metavar="COMMIT", help="run the tests of what differs from this commit")
     parser.add_argument("--shard", type=_shard, metavar="I/N", help="run one of N parts of about equal duration")
-    parser.add_argument("--record", action="store_true", help=f"write the durations into {durations.RECORDED.name}")
+    parser.add_argument("--record", action="store_true", help="record the durations, if all tests pass")
     parser.add_argument("--list", action="store_true", help="print the files, and run none")
     parser.add_argument("--logs", type=Path, default=Path(".build/long"), metavar="FOLDER")
     options = parser.parse_args()
@@ -54,24 +54,44 @@ def _options() -> argparse.Namespace:
     return options
 
 
+def _collect(paths: list[str], quick: list[str], edited: set[str], turn: int | None) -> list[Job]:
+    """Return the jobs below `paths`, with the cases of each fault matrix that `turn` picks; with None, all cases.
+
+    Exits if the tests cannot be collected.
+    """
+    planner = Planner(quick, whole=edited)
+    rotation = [] if turn is None else [f"--rotate={turn}"]
+    with redirect_stdout(io.StringIO()) as listing:  # It has a line for each file.
+        status = pytest.main(["--collect-only", "-qq", *rotation, *paths], plugins=[planner])
+    if status:
+        print(listing.getvalue())
+        sys.exit(status)
+    return list(planner.jobs.values())
+
+
+def _rotated(options: argparse.Namespace, paths: list[str], edited: set[str]) -> list[Job]:
+    """Return the jobs of the seed's part, and those of the files that are edited or named in the options."""
+    wanted = edited | {os.path.relpath(path.partition("::")[0]) for path in options.paths}
+    # The parts must be the same for all seeds, so they are cut by the cases of one turn.
+    jobs = _collect(paths, options.quick, edited, 0)
+    parts = durations.parts([job for job in jobs if job.file not in wanted], durations.read(durations.RECORDED))
+    # A matrix goes on only when its part comes again, or some cases would never come.
+    turn, number = divmod(options.seed, len(parts))
+    resting = {job.name for part in parts if part is not parts[number] for job in part}
+    print(f"Part {number + 1} of {len(parts)}: {len(resting)} of {len(jobs)} files rest, and some cases of the others")
+    print("--whole (WHOLE=1) runs all")
+    return [job for job in _collect(paths, options.quick, edited, turn) if job.name not in resting]
+
+
 def _plan(options: argparse.Namespace) -> list[Job]:
-    """Return the jobs of this run. Exits if the tests cannot be collected."""
+    """Return the jobs of this run."""
     paths = options.paths or [f"tests/{name}" for name in FOLDERS]
     edited: set[str] = set()
     if options.changed:
         paths, edited = changed.choose(Path.cwd(), options.base)
         if not paths:
             return []
-    planner = Planner(options.quick, whole=edited)
-    rotation = [] if options.whole else [f"--rotate={options.seed}"]
-    with redirect_stdout(io.StringIO()) as listing:  # It has a line for each file.
-        status = pytest.main(["--collect-only", "-qq", *rotation, *paths], plugins=[planner])
-    if status:
-        print(listing.getvalue())
-        sys.exit(status)
-    if planner.resting:
-        print(f"{planner.resting} cases of fault matrices rest with this seed; --whole (WHOLE=1) runs them")
-    jobs = list(planner.jobs.values())
+    jobs = _collect(paths, options.quick, edited, None) if options.whole else _rotated(options, paths, edited)
     if options.shard:
         number, count = options.shard
         return durations.split(jobs, count, durations.read(durations.RECORDED))[number - 1]
@@ -116,13 +136,14 @@ def main() -> int:
     report(outcomes)
     measured = durations.measured(outcomes)
     durations.write(options.logs / durations.RECORDED.name, measured)
-    if options.record:
-        durations.record(measured)
     failed = sum(len(outcome.failures) for outcome in outcomes)
+    is_green = not failed and len(outcomes) == len(jobs)
+    if options.record and is_green:  # New records change the parts, and --resume needs the same ones.
+        durations.record(measured)
     minutes = (time.monotonic() - began_s) / 60
     print(f"\n{len(outcomes)} of {len(jobs)} files in {minutes:.0f} minutes, SEED={options.seed}")
     print(f"{sum(outcome.passed for outcome in outcomes)} passed, {failed} failed")
-    return int(failed > 0 or len(outcomes) < len(jobs))
+    return int(not is_green)
 
 
 if __name__ == "__main__":

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How long each job has taken, and shards of equal duration.
+"""How long each job has taken, and parts and shards of equal duration.
 
 `python -m tests.long.durations FILE...` records the `durations.json` that runs have left beside their logs.
 """
@@ -8,11 +8,14 @@ from __future__ import annotations
 
 import argparse
 import json
+import math
 from pathlib import Path
 
 from tests.long.running import LABS_AT_ONCE, Job, Outcome
 
 RECORDED = Path(__file__).with_name("durations.json")
+PART_S = 3600
+"""The longest that a rotated run should take on two cores."""
 LAB_TEST_S = 30
 OTHER_TEST_S = 5
 """Both are guesses, for the tests of a job without a record."""
@@ -52,18 +55,25 @@ def expected_s(job: Job, durations: Durations) -> float:
     return (LAB_TEST_S if job.builds_lab else OTHER_TEST_S) * len(job.tests)
 
 
+def load_s(job: Job, durations: Durations) -> float:
+    """Return how long a job keeps a place for a lab busy. A job that runs alone takes all places."""
+    return expected_s(job, durations) * (LABS_AT_ONCE if job.is_alone else 1)
+
+
+def parts(jobs: list[Job], durations: Durations) -> list[list[Job]]:
+    """Split `jobs` into as few parts of equal duration as keep each within `PART_S`."""
+    run_s = sum(load_s(job, durations) for job in jobs) / LABS_AT_ONCE
+    return split(jobs, max(1, math.ceil(run_s / PART_S)), durations)
+
+
 def split(jobs: list[Job], count: int, durations: Durations) -> list[list[Job]]:
     """Give each job, the longest first, to the shard that has the least so far."""
-
-    def load_s(job: Job) -> float:
-        return expected_s(job, durations) * (LABS_AT_ONCE if job.is_alone else 1)  # Nothing runs beside it.
-
     shards: list[list[Job]] = [[] for _ in range(count)]
     loads_s = [0.0] * count
-    for job in sorted(jobs, key=lambda job: (-load_s(job), job.name)):
+    for job in sorted(jobs, key=lambda job: (-load_s(job, durations), job.name)):
         lightest = loads_s.index(min(loads_s))
         shards[lightest].append(job)
-        loads_s[lightest] += load_s(job)
+        loads_s[lightest] += load_s(job, durations)
     return shards
 
 

@@ -66,15 +66,12 @@ class Planner:
         self._quick = tuple(quick)
         self._whole = whole
         self.jobs: dict[tuple[str, bool], Job] = {}
-        self.resting = 0
 
     @pytest.hookimpl(wrapper=True)
     def pytest_collection_modifyitems(self, items: list[pytest.Item]):
-        collected = len(items)
         kept = [item for item in items if _file_of(item) in self._whole]
         yield
         items[:] = kept + [item for item in items if _file_of(item) not in self._whole]
-        self.resting = collected - len(items)
 
     def pytest_collection_finish(self, session: pytest.Session) -> None:
         for item in session.items:

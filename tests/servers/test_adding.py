@@ -20,7 +20,7 @@ from tests.servers import database
 from tests.servers.conftest import MakeServers
 from tests.servers.database import committing_clients, in_order, must, sql
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="postgresql", by="file")]
+pytestmark = pytest.mark.lab
 
 OWN = "10.77.0.11"
 """The address of node 1: before the module is added, clients know no other."""

@@ -20,7 +20,7 @@ from tests.promises import never
 from tests.servers.conftest import MakeServers
 from tests.servers.database import LISTEN, NODES, PACKAGES, PAIR, must, sql, wait_listed
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="installations", by="file")]
+pytestmark = pytest.mark.lab
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "ansible"
 SECRET = "a-password-in-a-module"

@@ -14,7 +14,7 @@ from tests.servers.bytecode import install
 from tests.servers.documents import recipe
 from tests.servers.installing import must
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="integrations", by="file")]
+pytestmark = pytest.mark.lab
 
 FAR = "198.51.100.1"
 

@@ -19,7 +19,7 @@ from tests.servers.bytecode import install_on_all
 from tests.servers.conftest import MakeServers
 from tests.servers.database import NODES, PACKAGES, PAIR, must, sql
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="lifecycles", by="file")]
+pytestmark = pytest.mark.lab
 
 
 @pytest.fixture(scope="module")

@@ -22,7 +22,7 @@ from tests.support.servers.distribution_upgrade import (
     SOURCES,
 )
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="lifecycles", by="file")]
+pytestmark = pytest.mark.lab
 
 
 def download_debian_13(lab: Lab) -> None:

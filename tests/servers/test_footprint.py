@@ -21,7 +21,7 @@ from tests.servers.counting import asking
 from tests.servers.database import add_module, must, sql
 from tests.servers.redis_and_nfs import ASK_NFS, REDIS, add_nfs, open_redis, servers_with
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="applications", by="file")]
+pytestmark = pytest.mark.lab
 
 
 @pytest.fixture(scope="module")

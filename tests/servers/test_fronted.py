@@ -35,7 +35,7 @@ from tests.servers.database import NODES, PAIR, Commits, committing_clients, goe
 from tests.servers.documents import recipe
 from tests.servers.harms import Victims
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="networks", by="file")]
+pytestmark = pytest.mark.lab
 
 SWAPS = int(os.environ.get("FARMD_SWAPS", "2"))
 POOL = "10.77.0.210"

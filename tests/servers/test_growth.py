@@ -31,7 +31,7 @@ from tests.servers.database import (
     wait_state,
 )
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="changes", by="file")]
+pytestmark = pytest.mark.lab
 
 _OTHER_IDS = """
 systemctl stop postgresql@15-main

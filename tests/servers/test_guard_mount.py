@@ -18,7 +18,7 @@ from tests.support.servers.guard_mount import (
     wait_for,
 )
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="mirrors", by="file")]
+pytestmark = pytest.mark.lab
 
 DATA = "/var/lib/postgresql/15/main"
 UNIT = "postgresql@15-main"

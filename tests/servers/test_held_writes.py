@@ -16,7 +16,7 @@ from tests.servers.counting import add_counter, ask_counter, asking
 from tests.servers.database import ETCD, PAIR, etcd_runs, form_farm, must
 from tests.support.servers.two_mirrors import wait_in_sync
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="changes", by="file")]
+pytestmark = pytest.mark.lab
 
 MODULE, PORT = "/etc/farmd/modules/one", 8081
 ASKS = {"one": ask_counter(str(VIP), PORT)}

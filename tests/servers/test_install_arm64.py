@@ -8,11 +8,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-import pytest
-
 from farmd.install import layout, package
-
-pytestmark = pytest.mark.rotates(1, group="installations", by="file")
 
 ROOT = Path(__file__).parents[2]
 IMPORTS = """

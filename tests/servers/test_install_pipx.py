@@ -15,7 +15,7 @@ from farmd.lab.plan import VIP
 from tests.servers.conftest import MakeServers
 from tests.servers.installing import NODES, assert_served_by, form, must
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="installations", by="file")]
+pytestmark = pytest.mark.lab
 
 ROOT = Path(__file__).parents[2]
 PIPX = "PIP_NO_INDEX=1 PIP_FIND_LINKS=/var/tmp/from/wheels pipx"

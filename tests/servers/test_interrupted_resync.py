@@ -11,7 +11,7 @@ from farmd.lab.farm import Farm
 from farmd.model.cluster.nodes import Power
 from tests.servers.database import add_database, cloned_farm, get_power, lose_power, must, sql
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="mirrors", by="file")]
+pytestmark = pytest.mark.lab
 
 
 def test_no_story_reports_a_takeover_and_a_forced_promotion_serves_all_old_rows(make_servers):

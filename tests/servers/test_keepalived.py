@@ -15,7 +15,7 @@ from tests.servers.conftest import MakeServers
 from tests.servers.database import PAIR, form_farm
 from tests.servers.installing import must
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="integrations", by="file")]
+pytestmark = pytest.mark.lab
 
 CONF = f"""
 vrrp_script chk_nginx {{

@@ -23,7 +23,7 @@ from tests.servers.documents import recipe
 from tests.servers.redis_and_nfs import ASK_REDIS, on_each, open_redis
 from tests.support.servers.distribution_upgrade import APT, SOURCES
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="lifecycles", by="file")]
+pytestmark = pytest.mark.lab
 
 
 def install_15(lab: Lab, node: str) -> None:

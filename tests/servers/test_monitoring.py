@@ -8,7 +8,7 @@ from tests.metrics.shop import customers, open_shop, standby_behind
 from tests.servers import database
 from tests.servers.installing import must
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="postgresql", by="file")]
+pytestmark = pytest.mark.lab
 
 
 @pytest.fixture(scope="module")

@@ -17,7 +17,7 @@ from farmd.model.cluster.nodes import Power
 from tests.servers.conftest import MakeServers
 from tests.servers.database import NODES, form_farm, must
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, by="lab"), pytest.mark.rotates(1, group="networks", by="file")]
+pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, by="lab")]
 
 MANAGERS = dict(zip(NODES, NetworkManager, strict=True))
 SAYS_SO = {

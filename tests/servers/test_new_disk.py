@@ -14,7 +14,7 @@ from tests.servers.conftest import MakeServers
 from tests.servers.database import PAIR, must
 from tests.support.servers.guard_mount import begin_mirror, wait_for
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="mirrors", by="file")]
+pytestmark = pytest.mark.lab
 
 CREATE = "create db --directory /srv/disk/db --no-tls --node 2 --listen 10.77.0.12:7800 --peer 10.77.0.11:7800"
 

@@ -16,7 +16,7 @@ from tests.servers.database import ETCD, PAIR, etcd_runs, form_farm, wait_state
 from tests.servers.installing import must
 from tests.unit.modules.hetzner_api import READ_ONLY, TOKEN, HetznerApi
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="integrations", by="file")]
+pytestmark = pytest.mark.lab
 
 SECRET = "open-sesame"
 AGENT = """#!/bin/sh

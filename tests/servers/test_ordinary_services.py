@@ -15,7 +15,7 @@ from tests.servers.database import PAIR, add_module, form_farm, wait_listed
 from tests.servers.installing import must
 from tests.servers.ordinary import PACKAGES, SERVICES
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="applications", by="file")]
+pytestmark = pytest.mark.lab
 
 DHCP_SETTINGS = """
 echo INTERFACESv4=eth0 >/etc/default/isc-dhcp-server

@@ -17,7 +17,7 @@ from tests.servers.bytecode import install_on_all
 from tests.servers.conftest import MakeServers
 from tests.support.servers.cluster import ctl, wipe
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="changes", by="file")]
+pytestmark = pytest.mark.lab
 
 NODES = ["node1", "node2"]
 

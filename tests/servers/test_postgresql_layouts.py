@@ -15,7 +15,7 @@ from tests.servers.conftest import MakeServers
 from tests.servers.database import wait_state
 from tests.support.servers.cluster import ctl
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="postgresql", by="file")]
+pytestmark = pytest.mark.lab
 
 DATA = "/var/lib/pgsql/15/data"
 _AS_PGDG = f"""

@@ -23,7 +23,7 @@ from tests.servers.conftest import MakeServers, newer
 from tests.servers.database import NODES, PAIR, committing_clients, goes_on, in_order, must, other
 from tests.support.servers.cluster import ctl, nobody_notices
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="lifecycles", by="file")]
+pytestmark = pytest.mark.lab
 
 
 @pytest.fixture(scope="module")

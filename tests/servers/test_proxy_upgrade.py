@@ -10,7 +10,7 @@ from tests.released import recordings
 from tests.support.proxied_site import PACKAGES, put_proxy_before, wait_proxied
 from tests.support.reference_site import failed, site_servers
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="lifecycles", by="file")]
+pytestmark = pytest.mark.lab
 
 
 def logs_only_clients(site, crowd):

@@ -32,7 +32,7 @@ from tests.support.servers.ready_mirrors import (
     boot_sector,
 )
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="applications", by="file")]
+pytestmark = pytest.mark.lab
 
 SHARE = "[share]\npath = /srv/share\nguest ok = yes\nread only = no\nforce user = root\n"
 SHARE += "[flushed]\ncopy = share\nsync always = yes\n"

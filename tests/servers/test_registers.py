@@ -12,7 +12,7 @@ from tests.servers import database
 from tests.servers.conftest import MakeServers
 from tests.servers.database import committing_clients, get_power, goes_on, in_order, lose_power, other, primary
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="postgresql", by="file")]
+pytestmark = pytest.mark.lab
 
 
 @pytest.fixture(scope="module")

@@ -21,7 +21,7 @@ from farmd.lab.plan import VIP
 from tests.servers.conftest import MakeServers, newer
 from tests.servers.installing import NODES, assert_served_by, form, must
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="installations", by="file")]
+pytestmark = pytest.mark.lab
 
 ROOT = Path(__file__).parents[2]
 URL = "http://10.77.0.11:8099"

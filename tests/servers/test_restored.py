@@ -16,7 +16,7 @@ from tests.servers.counting import add_counter, ask_counter
 from tests.servers.database import PAIR, form_farm, get_power, lose_power, must, wait_state
 from tests.support.servers.deciding import PORT, in_order, wait_said, with_frozen_disk
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="mirrors", by="file")]
+pytestmark = pytest.mark.lab
 
 
 def _counted(lab: Lab) -> list[int]:

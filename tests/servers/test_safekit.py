@@ -26,7 +26,7 @@ from tests.servers.database import NODES, PAIR, form_farm, get_power, lose_power
 from tests.support.servers.cluster import ctl
 from tests.support.servers.ready_mirrors import GUEST_PORT, PACKAGES, boot_sector
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="applications", by="file")]
+pytestmark = pytest.mark.lab
 
 _ROWS = "CREATE TABLE t (n INT); INSERT INTO t VALUES (42)"
 _FILES = Path(__file__).with_name("safekit")

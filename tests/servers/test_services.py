@@ -18,7 +18,7 @@ from tests.servers.bytecode import install_on_all
 from tests.servers.conftest import MakeServers
 from tests.servers.installing import NODES, assert_served_by, must
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="networks", by="file")]
+pytestmark = pytest.mark.lab
 
 SET_UP = f"""
 ip route add default via {GATEWAY}

@@ -13,7 +13,7 @@ from tests.servers.conftest import MakeServers
 from tests.servers.database import PAIR, must
 from tests.support.servers.guard_mount import begin_mirror, wait_for
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="mirrors", by="file")]
+pytestmark = pytest.mark.lab
 
 FILES = "/srv/files"
 SAVE = "ExecStart=sh -c 'trap \"sleep {}; echo saved {}; exit\" TERM; {}while :; do sleep 0.1; done'\nKillMode=mixed"

@@ -19,7 +19,7 @@ from tests.servers.bytecode import install
 from tests.servers.conftest import MakeServers
 from tests.support.servers.cluster import NODES, ctl
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="networks", by="file")]
+pytestmark = pytest.mark.lab
 
 CONNECTIONS = 1000
 

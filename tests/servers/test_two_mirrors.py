@@ -19,7 +19,7 @@ from tests.support.servers.two_mirrors import (
     wait_in_sync,
 )
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="changes", by="file")]
+pytestmark = pytest.mark.lab
 
 PORTS = {"one": 8081, "two": 8082}
 HOME = dict(zip(PORTS, PAIR, strict=True))

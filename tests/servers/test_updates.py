@@ -21,7 +21,7 @@ from tests.servers.documents import recipe
 from tests.servers.redis_and_nfs import ASK_REDIS, REDIS, on_each, open_redis, servers_with
 from tests.support.servers.distribution_upgrade import APT
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="applications", by="file")]
+pytestmark = pytest.mark.lab
 
 MODULES = ("db", "mariadb", "redis")
 DEBS = "/var/tmp/debs"

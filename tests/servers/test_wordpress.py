@@ -26,7 +26,7 @@ from tests.servers.documents import ROOT, blocks, recipe
 from tests.servers.installing import must
 from tests.servers.terminal import HERE, follow, in_lab, type_in
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="applications", by="file")]
+pytestmark = pytest.mark.lab
 
 GUIDE = "how-to/wordpress.md"
 PACKAGES = ("php-fpm", "mariadb-server", "wordpress", "wordpress-theme-twentytwentyone", "git", "rsync")

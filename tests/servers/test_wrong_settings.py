@@ -12,7 +12,7 @@ from tests.servers.conftest import MakeServers
 from tests.servers.database import LISTEN, PACKAGES, add_module, form_farm, must, other, primary, wait_listed
 from tests.support.servers.deciding import wait_said
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="postgresql", by="file")]
+pytestmark = pytest.mark.lab
 
 _UNIT = "postgresql@15-main"
 _ERRORS = (

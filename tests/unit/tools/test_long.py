@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.long import durations
-from tests.long.running import SILENCE_LIMIT_S, Job, Outcome, Running, next_job
+from tests.long.running import LABS_AT_ONCE, SILENCE_LIMIT_S, Job, Outcome, Running, next_job
 
 ROOT = Path(__file__).parents[3]
 MATRIX = """
@@ -83,19 +83,21 @@ def test_successive_seeds_go_through_a_matrix(tmp_path):
     assert (tmp_path / "ran").read_text() == "ab" + "ac"
 
 
-def test_files_take_turns_and_their_own_matrices_miss_no_case(tmp_path):
-    text = """
+def test_files_that_need_over_an_hour_take_turns_and_their_own_matrices_miss_no_case(tmp_path):
+    tests_in_an_hour = durations.PART_S * LABS_AT_ONCE // durations.OTHER_TEST_S
+    text = f"""
 import pytest
-pytestmark = pytest.mark.rotates(1, group="all", by="file")
-@pytest.mark.rotates(1, group="own")
-def test_first(): print(__name__, 1, file=open("ran", "a"))
-@pytest.mark.rotates(1, group="own")
-def test_second(): print(__name__, 2, file=open("ran", "a"))
+@pytest.mark.parametrize("number", range({tests_in_an_hour - 1}))
+def test_many(number): pass
+@pytest.mark.rotates(1)
+@pytest.mark.parametrize("fault", [1, 2])
+def test_matrix(fault): print(__name__, fault, file=open("ran", "a"))
 """
     for seed in range(4):
         run(tmp_path, seed, a=text, b=text)
 
     assert (tmp_path / "ran").read_text().splitlines() == ["test_a 1", "test_b 1", "test_a 2", "test_b 2"]
+    assert run(tmp_path, 0, "--list", "test_a.py", "test_b.py").stdout.count(" tests  test_") == 2
 
 
 def test_two_labs_run_at_most_and_nothing_beside_a_real_time_test():
