@@ -95,15 +95,15 @@ class Prober:
                 self.sent += 1
 
 
-def flows_of(plan: LabPlan, per_address: int, *, vport: int = PORT_BY_CONNECTION, ipv6: bool = False) -> list[Flow]:
-    """Return `per_address` flows from every client address to the port `vport` of the VIP, by IPv6 with `ipv6`.
+def flows_of(plan: LabPlan, each: int, *, vport: int = PORT_BY_CONNECTION, ipv6: bool = False) -> list[Flow]:
+    """Return `each` flows from every client address to the port `vport` of the VIP, by IPv6 with `ipv6`.
 
     They differ in their source port, so with affinity `client-ip-port` each is placed on its own.
     """
     vip = VIP6 if ipv6 else VIP
     return [
         Flow(address.ip, _FIRST_PORT + number, vip, vport)
-        for number in range(per_address)
+        for number in range(each)
         for host in plan.client_hosts
         for address in host.addresses
         if address.version == vip.version
