@@ -106,6 +106,6 @@ def span(ms: float) -> str:
     """
     if ms < 100:
         return f"{max(round(ms), 1)} ms"
-    if ms < 100_000:
+    if ms < 99_500:  # Above, two digits round to 1e+02.
         return f"{ms / 1000:.2g} s"
     return f"{ms / 60_000:.0f} min" if ms < 7_200_000 else f"{ms / 3_600_000:.1f} h"
