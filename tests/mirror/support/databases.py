@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Helpers that `tests/mirror/test_databases.py` shares with other tests."""
+"""Run PostgreSQL's programs for the mirror's tests and benches."""
 
 from __future__ import annotations
 
