@@ -22,14 +22,14 @@ def lab(module_servers: MakeServers, package: Path) -> Lab:
     return lab
 
 
-@pytest.mark.parametrize("also", ["node3", "node4"])
-def test_the_database_fails_over_while_a_third_server_is_off(lab: Lab, tmp_path: Path, also: str) -> None:
+def test_the_database_fails_over_while_a_third_server_is_off(lab: Lab, tmp_path: Path) -> None:
+    """The three servers without a replica all vote alike, so one stands for each."""
     serving = primary(lab)
     with committing_clients(lab, tmp_path) as commits:
-        lose_power(lab, also)
+        lose_power(lab, "node3")
         goes_on(lab, commits)
         lose_power(lab, serving)
         database.wait_state(lab, other(serving), "ALONE (Ready)")
         goes_on(lab, commits)
-        get_power(lab, also, serving)
+        get_power(lab, "node3", serving)
         in_order(lab, other(serving))
