@@ -108,7 +108,7 @@ int listing_entry(struct target *target, struct listing *listing, const struct e
 struct extras {
 	struct target *target;
 	struct listing *listing;
-	struct entry *found;
+	struct entry *entries;
 	size_t count, room;
 };
 
@@ -118,17 +118,17 @@ static int keep_for_later(struct extras *extras, const struct entry *entry)
 {
 	if (extras->count == extras->room) {
 		size_t room = extras->room * 2 + 16;
-		struct entry *larger = realloc(extras->found, room * sizeof(*larger));
+		struct entry *larger = realloc(extras->entries, room * sizeof(*larger));
 
 		if (!larger)
 			return target_fail(extras->target, ENOMEM, "deleting", extras->listing->folder->path,
 					   entry->name);
-		extras->found = larger;
+		extras->entries = larger;
 		extras->room = room;
 	}
-	extras->found[extras->count] = *entry;
-	extras->found[extras->count].name = strdup(entry->name);
-	return extras->found[extras->count++].name
+	extras->entries[extras->count] = *entry;
+	extras->entries[extras->count].name = strdup(entry->name);
+	return extras->entries[extras->count++].name
 		   ? 0
 		   : target_fail(extras->target, ENOMEM, "deleting", extras->listing->folder->path, entry->name);
 }
@@ -170,11 +170,11 @@ static int delete_extras(struct target *target, struct listing *listing)
 	if (result)
 		target_fail(target, errno, "reading", listing->folder->path, ""); // only a run's first failure counts
 	for (size_t i = 0; i < extras.count; i++) {
-		if (!result && extras.found[i].name)
-			result = remove_entry(target, listing, &extras.found[i]);
-		free((void *)(uintptr_t)extras.found[i].name);
+		if (!result && extras.entries[i].name)
+			result = remove_entry(target, listing, &extras.entries[i]);
+		free((void *)(uintptr_t)extras.entries[i].name);
 	}
-	free(extras.found);
+	free(extras.entries);
 	return result;
 }
 

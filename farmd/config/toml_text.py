@@ -196,7 +196,7 @@ class _Scanner:
     def __init__(self, text: str) -> None:
         self._tokens = [token for token in _TOKEN.finditer(f"{text}\n") if token.lastgroup != "comment"]
         self._at = 0
-        self._found: list[TomlEntry] = []
+        self._entries: list[TomlEntry] = []
         self._last_index: dict[Path, int] = {}
 
     def document(self) -> list[TomlEntry]:
@@ -207,8 +207,8 @@ class _Scanner:
             path, keys = self._scan_header()
             header_end = self._previous_end()
             end = self._scan_lines(path) or header_end
-            self._found.append(TomlEntry(EntryKind.SECTION, path, (), start, header_end, end, keys))
-        return self._found
+            self._entries.append(TomlEntry(EntryKind.SECTION, path, (), start, header_end, end, keys))
+        return self._entries
 
     def _scan_header(self) -> tuple[Path, tuple[slice, ...]]:
         """Consume a `[table]` or `[[table]]` header, and return its path with array indexes, and
@@ -234,7 +234,7 @@ class _Scanner:
         """
         end = 0
         while self._skip_line_ends() not in ("[", ""):
-            self._found.append(self._scan_entry(EntryKind.LINE, holder))
+            self._entries.append(self._scan_entry(EntryKind.LINE, holder))
             end = self._previous_end()
         return end
 
@@ -260,7 +260,7 @@ class _Scanner:
         while self._skip_line_ends() != bracket:
             item = self._scan_entry(EntryKind.ITEM, holder, index if bracket == "]" else None)
             self._skip_line_ends()
-            self._found.append(replace(item, comma=self._previous_end() - 1) if self._accept(",") else item)
+            self._entries.append(replace(item, comma=self._previous_end() - 1) if self._accept(",") else item)
             index += 1
         self._accept(bracket)
 

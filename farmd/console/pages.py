@@ -254,7 +254,10 @@ async def add_module_page(poller: ClusterPoller, visit: Visit, wanted: PageAddre
     ready = given.get("ready", "")
     if not ready:
         catalogues = await _get_from_all(seen, visit, "catalogue")
-        choice = {"found": add.unmanaged_services(catalogues), "kinds": add.templates_by_mode(catalogues[seen.asked])}
+        choice = {
+            "unmanaged": add.unmanaged_services(catalogues),
+            "kinds": add.templates_by_mode(catalogues[seen.asked]),
+        }
         return Page("add-module.html", say("add.title"), seen, values=choice)
     node = given.get("node", seen.asked)
     catalogue = (await visit.get("/v1/catalogue")).data
@@ -322,7 +325,7 @@ async def configuration_page(poller: ClusterPoller, visit: Visit, wanted: PageAd
         "theirs": [],
         "looked_at": await _revision(visit, wanted.query.get("revision", "")),
         "validation_errors": [],
-        "said": "",
+        "change_summary": "",
     }
     return Page("configuration.html", say("config.title"), await poller.poll(visit), "configuration", values)
 

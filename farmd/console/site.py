@@ -484,7 +484,11 @@ def _comparison_values(comparison: Mapping[str, Any]) -> dict[str, Any]:
     diff = comparison.get(
         "diff", comparison["difference"]
     )  # In release 80bd2e1d the warnings are a part of `difference`.
-    return {"said": comparison["text"], "difference": diff.splitlines(), "prices": comparison.get("warnings", [])}
+    return {
+        "change_summary": comparison["text"],
+        "difference": diff.splitlines(),
+        "prices": comparison.get("warnings", []),
+    }
 
 
 def _to_login(request: Request) -> Response:

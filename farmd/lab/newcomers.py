@@ -54,7 +54,7 @@ class Newcomers:
         self._every_s = every_s
         self._port = port
         self._ipv6 = ipv6
-        self._found: list[Newcomer] = []
+        self._newcomers: list[Newcomer] = []
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._run_loop, name="newcomers", daemon=True)
         self._closing = False
@@ -70,7 +70,8 @@ class Newcomers:
     def since(self, at_ns: int) -> list[Newcomer]:
         """Return the finished clients that came at `at_ns` or later, in the order of their arrival."""
         return sorted(
-            (newcomer for newcomer in list(self._found) if newcomer.at_ns >= at_ns), key=lambda newcomer: newcomer.at_ns
+            (newcomer for newcomer in list(self._newcomers) if newcomer.at_ns >= at_ns),
+            key=lambda newcomer: newcomer.at_ns,
         )
 
     def _run_loop(self) -> None:
@@ -116,4 +117,4 @@ class Newcomers:
                 # `connect` itself reports a reset that came after the handshake, if this thread woke up late.
                 outcome = Fate.RESET if connected or isinstance(error, ConnectionResetError) else Fate.REFUSED
         wait_ms = ((connected or time.monotonic()) - began) * 1000
-        self._found.append(Newcomer(at_ns, round(wait_ms, 3), outcome, node, resent))
+        self._newcomers.append(Newcomer(at_ns, round(wait_ms, 3), outcome, node, resent))

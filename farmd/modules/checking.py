@@ -49,7 +49,7 @@ class ModuleChecks:
         self.untried = untried
         self._was_held = was_held
         self._watches: dict[str, tuple[ModuleCheck, CheckWatch | LoopingScript]] = {}
-        self._said: dict[str, ResourceState] = {}
+        self._states_from_scripts: dict[str, ResourceState] = {}
         """Resources that scripts set themselves."""
         self._percentages: dict[str, int] = {}
         """By resource, what the checks with `sets_weight` ask for."""
@@ -79,12 +79,12 @@ class ModuleChecks:
             if isinstance(watch, LoopingScript):
                 watch.set(state)
             return
-        self._said[name] = state
+        self._states_from_scripts[name] = state
         self._on_news()
 
     def states(self) -> dict[str, ResourceState]:
         """Return the current state of each resource, from its check or as a script has set it."""
-        return {name: watch.state for name, (_, watch) in self._watches.items()} | self._said
+        return {name: watch.state for name, (_, watch) in self._watches.items()} | self._states_from_scripts
 
     def states_for_rules(self) -> dict[str, ResourceState]:
         """Return the resource states that failover rules evaluate: an untried check counts as up."""

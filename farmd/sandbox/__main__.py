@@ -86,7 +86,7 @@ def _run_drill(job: SandboxJob) -> TrialOutcome:
         raise SANDBOX_OUT_OF_MEMORY.error()
     if files.is_scratch_full():
         raise SANDBOX_OUT_OF_ROOM.error(size=in_bytes(files.SCRATCH_BYTES))
-    return replace(outcome, paths=paths_in(outcome.said))
+    return replace(outcome, paths=paths_in(outcome.message))
 
 
 def _enter_sandbox(job: SandboxJob) -> list[Path]:

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Annotated
 
-from farmd.base.net.codec import FLAT
+from farmd.base.net.codec import FLAT, WireName
 from farmd.config.module.values import ModuleCheck
 from farmd.mirror.connection.agent_calls import TrialRequest
 from farmd.model.network.rules import Protocol
@@ -85,12 +85,12 @@ class TrialOutcome:
     """The outcome of a drill: whether the application has served."""
 
     good: bool
-    said: str
+    message: Annotated[str, WireName("said")]
     """Its answer, or its own words on why it failed."""
     seconds: float = 0.0
     doubt: str = ""
     """Why the failure may be due to the sandbox."""
     paths: tuple[str, ...] = ()
-    """The files that `said` names."""
+    """The files that `message` names."""
     paused_ms: int = 0
     """How long the primary's writes have waited for the clone."""

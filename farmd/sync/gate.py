@@ -47,28 +47,28 @@ class SyncGate:
 
     away_ns: int = 0
     """When this node was last without a lease, as long as its agent has not asked the others since; else 0."""
-    said: SyncStatus | None = None
+    last_status: SyncStatus | None = None
 
     def record_status(self, status: SyncStatus) -> None:
         """Store the sync agent's latest `status`, and end the doubt after an absence once it has asked the others."""
         away_ns = max(self.away_ns, status["away_ns"])
-        self.said, self.away_ns = status, 0 if status["sure_ns"] > away_ns else away_ns
+        self.last_status, self.away_ns = status, 0 if status["sure_ns"] > away_ns else away_ns
 
     @property
     def is_closed(self) -> bool:
         """Whether the node must be drained: a shared path is unfit, or may have changed while the node was away."""
         return bool(self.away_ns) or any(
-            path["state"] not in FIT_STATES for path in (self.said["paths"] if self.said else ())
+            path["state"] not in FIT_STATES for path in (self.last_status["paths"] if self.last_status else ())
         )
 
     @property
     def is_open(self) -> bool:
         """Whether the node may get its clients back. While the gate is neither open nor closed, they stay put."""
-        return not self.is_closed and self.said is not None and self.said["sure_ns"] > 0
+        return not self.is_closed and self.last_status is not None and self.last_status["sure_ns"] > 0
 
     def findings(self, me: str, *, has_lease: bool) -> Iterator[Finding]:
         """Yield the findings about this node's shared paths and its peers, first those that close the gate."""
-        if (status := self.said) is None:
+        if (status := self.last_status) is None:
             return
         for path in status["paths"]:
             values = {"me": me, "path": path["path"], "cause": path["cause"]}

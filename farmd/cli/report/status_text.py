@@ -34,7 +34,7 @@ class StatusText:
     """The statuses of all nodes with their diagnosis. `str()` renders them as the output of `farmctl status`."""
 
     answer: Answer[FarmStatus]
-    said: Mapping[str, FarmStatus | str]
+    peer_statuses: Mapping[str, FarmStatus | str]
     """The status of each other node by its name, or a text that says why the node gave none."""
     diagnosis: ClusterDiagnosis
     style: Style
@@ -44,7 +44,7 @@ class StatusText:
 
     def __str__(self) -> str:
         status = self.answer.data
-        unasked = sorted(f"?  {why}" for why in self.said.values() if isinstance(why, str))
+        unasked = sorted(f"?  {why}" for why in self.peer_statuses.values() if isinstance(why, str))
         blocks = [self._headline(), "\n".join(self._problem_lines()), "\n".join(unasked)]
         # A node that was removed hears nobody, but the others have not failed.
         is_member = status["farm"] and not any(problem.get("explains_all") for problem in status["problems"])
@@ -157,13 +157,13 @@ class StatusText:
         A text in place of the status says why the state of a mirror module is unknown.
         """
         by_module_and_node: dict[tuple[str, str], ModuleData | str] = {}
-        for node, status in {**self.said, self.answer.node: self.answer.data}.items():
+        for node, status in {**self.peer_statuses, self.answer.node: self.answer.data}.items():
             if not isinstance(status, str):
                 by_module_and_node |= {(module["name"], node): module for module in status.get("modules", ())}
         others = {member["name"]: member for member in self.answer.data["members"] if not member["self"]}
         for name, pair in self.answer.data.get("pairs", {}).items():
             for node in others.keys() & pair:
-                by_module_and_node.setdefault((name, node), _why_unknown(others[node], self.said.get(node)))
+                by_module_and_node.setdefault((name, node), _why_unknown(others[node], self.peer_statuses.get(node)))
         return [(*place, by_module_and_node[place]) for place in sorted(by_module_and_node) if self._is_wanted(*place)]
 
     def _modules_table(self, *, is_detailed: bool) -> str:
@@ -223,7 +223,7 @@ class StatusText:
 
         Returns "" if the name is no node, or that node gave no status.
         """
-        status = self.answer.data if self._is_wanted(self.answer.node) else self.said.get(self.name or "", "")
+        status = self.answer.data if self._is_wanted(self.answer.node) else self.peer_statuses.get(self.name or "", "")
         if isinstance(status, str):
             return ""
         return "\n".join(f"  {name:<9} {text}" for name, text in node_facts(status, self.answer.generated_at) if text)

@@ -56,7 +56,7 @@ class NatWatch:
         return bool(self._known)
 
     @property
-    def found(self) -> list[tuple[int, int]]:
+    def connection_buckets(self) -> list[tuple[int, int]]:
         """The (group, bucket) of each NAT connection that the last `poll` found."""
         return [place for connection, place in self._known.items() if connection not in self._ports]
 

@@ -56,7 +56,7 @@ class OverloadGuard:
         self._since_ns, self._wanted_ns = now_ns, wanted_ns()
         self._next_ns = now_ns
         self._is_in_turn = False
-        self._found: tuple[Finding, int] | None = None
+        self._last_warning: tuple[Finding, int] | None = None
 
     def poll(self, now_ns: int) -> None:
         """Measure the engine's demand for the processor; drop real-time priority if it is too high, and regain it
@@ -78,11 +78,15 @@ class OverloadGuard:
             finding = ENGINE_OVERLOADED()
             if not self.warnings(now_ns):
                 self._emit(str(finding))
-            self._found = finding, now_ns
+            self._last_warning = finding, now_ns
 
     def warnings(self, now_ns: int) -> tuple[Finding, ...]:
         """Return the warning that the engine is overloaded, if it was within the last `_WARN_NS`."""
-        return (self._found[0],) if self._found is not None and now_ns - self._found[1] < _WARN_NS else ()
+        return (
+            (self._last_warning[0],)
+            if self._last_warning is not None and now_ns - self._last_warning[1] < _WARN_NS
+            else ()
+        )
 
     @property
     def _is_counting(self) -> bool:

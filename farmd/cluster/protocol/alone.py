@@ -100,7 +100,7 @@ def _want_vote(state: State, now_ns: int) -> None:
     The vote is asked for as soon as the peer falls silent, so that the store answers while promises run out.
     """
     # A node that cannot serve everything lets its peer ask first: the peer has the clients, and perhaps the data.
-    patience_ns = state.contact_ns if state.fitness.said else 0
+    patience_ns = state.contact_ns if state.fitness.unavailable else 0
     silent = _is_peer_silent(state, now_ns - patience_ns)
     # Our lease may still rest on the vote.
     rests = state.wants_vote and not state.lease.proven and state.lease.deadline_ns > now_ns

@@ -49,10 +49,10 @@ def send_regular(state: State, now_ns: int, *, is_extra: bool = False) -> None:
     _hear_by_voters(state, now_ns, pace.spared)
     message, astray = _heartbeat(state, now_ns), _update_astray(state, now_ns)
     is_understood = all(peer.last.reads_repeats for peer in state.peers.values() if peer.last is not None)
-    if is_understood and pace.said is not None and _says_the_same(message, pace.said):
-        _repeat(state, pace.said, tuple(echo.seq for echo in message.heard), is_extra=is_extra)
+    if is_understood and pace.last_full is not None and _says_the_same(message, pace.last_full):
+        _repeat(state, pace.last_full, tuple(echo.seq for echo in message.heard), is_extra=is_extra)
     else:
-        pace.said, pace.repeats = message, 0
+        pace.last_full, pace.repeats = message, 0
         is_routine = is_understood and state.me not in state.voters and not message.starved
         state.out.append(Send(None, message, astray, is_routine=is_routine, is_extra=is_extra))
 
@@ -122,7 +122,7 @@ def _heartbeat(state: State, now_ns: int) -> Heartbeat:
         counted=state.counted,
         established=state.established,
         held=state.held,
-        unavailable=state.fitness.said,
+        unavailable=state.fitness.unavailable,
         penalties=state.fitness.penalties,
         line=state.line,
         heard=tuple(echo for echo in heard if echo is not None),

@@ -65,7 +65,7 @@ def unavailable(state: State, now_ns: int, members: frozenset[NodeId], view_inte
     if it lacks fewer rules than all others (`View.weight`): refusing clients is worse than ignoring a drain. If no node
     can serve any rule of the group, the group stays where it is.
     """
-    if not state.fitness.said and not state.view.unavailable:
+    if not state.fitness.unavailable and not state.view.unavailable:
         peers = (state.peers[node].last for node in members if node != state.me)
         if not any(last.unavailable for last in peers if last is not None):
             return ()

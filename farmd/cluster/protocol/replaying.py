@@ -39,7 +39,7 @@ def tell_half_open(state: State, before: tuple[Bitmaps, ...]) -> None:
     `before` are the bitmaps before the release. Nothing is told where this node cannot serve, since those clients must
     move.
     """
-    causes = dict(enumerate(state.fitness.said))
+    causes = dict(enumerate(state.fitness.unavailable))
     groups = set()
     for group, (old, new) in enumerate(zip(before, state.bitmaps, strict=False)):
         if old.own & new.held and causes.get(group) != Unavailability.NO_LISTENER:

@@ -24,7 +24,7 @@ def find_rest(state: State, now_ns: int) -> NodeRest | None:
     Call this after a whole tick that has sent the regular heartbeat, and has left no request or election open.
     """
     pace, view = state.pace, state.view
-    last_full = pace.said
+    last_full = pace.last_full
     if (
         last_full is None
         or not pace.repeats
@@ -57,7 +57,7 @@ def rest_on(state: State, now_ns: int, rest: NodeRest) -> bool:
             return False
     if not _is_well_leased(state, now_ns) or (state.pace.spared and not hears_spared(state, now_ns)):
         return False
-    send_again(state, now_ns, rest.said, rest.heard)
+    send_again(state, now_ns, rest.heartbeat, rest.heard)
     echo(state, now_ns, state.me, state.seq, True)
     return True
 

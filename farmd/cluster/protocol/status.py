@@ -67,7 +67,7 @@ class MemberStates:
         kind, since_ns = self._since[node]
         if node == state.me:
             leased = state.opened and state.lease.deadline_ns > now_ns
-            own_details = (state.established, state.held, state.offers(), state.fitness.said)
+            own_details = (state.established, state.held, state.offers(), state.fitness.unavailable)
             return PeerStatus(node, kind, since_ns, None, state.boot, state.view.ballot, leased, *own_details)
         peer = state.peers[node]
         last = peer.last

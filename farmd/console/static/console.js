@@ -108,8 +108,8 @@ function checkFreshness() {
   const quietMs = (since) => Date.now() - Math.max(since, shown);
   const stale = quietMs(heard) > STALE_MS;
   const word = (stale ? live.dataset.staleWord : live.dataset.liveWord).replace("{at}", clock(heard));
-  const said = live.querySelector("span");
-  if (said.textContent !== word) said.textContent = word;
+  const label = live.querySelector("span");
+  if (label.textContent !== word) label.textContent = word;
   if (quietMs(reached) > GONE_MS || quietMs(heard) > SILENT_MS) goOn();
   if (old.hidden === stale) {
     old.querySelector("[data-stale-head]").textContent = word;
@@ -133,7 +133,7 @@ function number() {
   if (!file) return;
   const gutter = file.previousElementSibling;
   const lines = file.value.split("\n").length;
-  const wrong = new Set([...document.querySelectorAll("[data-line]")].map((one) => Number(one.dataset.line)));
+  const wrong = new Set([...document.querySelectorAll("[data-line]")].map((place) => Number(place.dataset.line)));
   while (gutter.children.length > lines) gutter.lastElementChild.remove();
   while (gutter.children.length < lines) {
     gutter.append(Object.assign(document.createElement("span"), { textContent: gutter.children.length + 1 }));

@@ -14,10 +14,10 @@ _WIDTH, _HEIGHT = 60, 20
 
 @dataclass(frozen=True, slots=True)
 class Curve:
-    """For a polyline in a view box of 60 by 20; `said` has the least, the greatest and the last number."""
+    """For a polyline in a view box of 60 by 20; `summary` has the least, the greatest and the last number."""
 
     points: str
-    said: str
+    summary: str
     values: tuple[float, ...] = ()
     """The plotted numbers, oldest first."""
 

@@ -104,7 +104,7 @@ class ConfigurationRoutes(Controller):
             ApiRoute("/v1/configuration/difference", "Change", self._compare, "POST", is_command=False),
             ApiRoute("/v1/packages", "Package", self._examine, "POST", is_command=False),
             ApiRoute("/v1/configuration/revisions", "RevisionList", self._all, least=admin),
-            ApiRoute("/v1/configuration/revisions/{number:int}", "Revision", self._one, least=admin),
+            ApiRoute("/v1/configuration/revisions/{number:int}", "Revision", self._show_revision, least=admin),
             ApiRoute(LOCK, "Operation", self._lock, "POST", is_command=False),
             ApiRoute(TAKE, "Operation", self._take, "POST", is_command=False),
             ApiRoute(NEWEST, "NewestRevision", self._newest, "POST", is_command=False),
@@ -210,7 +210,7 @@ class ConfigurationRoutes(Controller):
         """Return a summary of each revision in this node's archive."""
         return {"revisions": await asyncio.to_thread(self._coordinator.archive.summaries)}
 
-    async def _one(self, request: Request) -> Mapping[str, Any]:
+    async def _show_revision(self, request: Request) -> Mapping[str, Any]:
         """Return one revision with its farm.toml and its difference from the revision before it."""
         history = await asyncio.to_thread(self._coordinator.archive.all)
         revision = await asyncio.to_thread(self._coordinator.archive.find, request.path_params["number"])

@@ -28,7 +28,7 @@ class OutsideData:
 
     def __init__(self) -> None:
         # The keys are the paths of a mirror's directories.
-        self._found: dict[tuple[str, ...], list[str]] = {}
+        self._links_outside: dict[tuple[str, ...], list[str]] = {}
         self._due_s: dict[tuple[str, ...], float] = {}
         self._searches: dict[tuple[str, ...], asyncio.Task[None]] = {}
 
@@ -45,13 +45,13 @@ class OutsideData:
             self._due_s[paths] = math.inf
             self._searches[paths] = asyncio.create_task(self._search(paths))
             await asyncio.wait([self._searches[paths]], timeout=_WAIT_S)
-        return {**status, "outside": outside} if (outside := self._found.get(paths)) else status
+        return {**status, "outside": outside} if (outside := self._links_outside.get(paths)) else status
 
     async def _search(self, paths: tuple[str, ...]) -> None:
         """Search the directories `paths` for links that lead out of them, and cache the result."""
         try:
             with suppress(FarmError, OSError):  # Then the last search counts.
-                self._found[paths], _ = await datafolders.ask("outside", *paths)
+                self._links_outside[paths], _ = await datafolders.ask("outside", *paths)
         finally:
             self._due_s[paths] = time.monotonic() + _AGAIN_S
 

@@ -233,7 +233,7 @@ class SharedPaths(Controller):
 
     def _data(self) -> SyncData:
         """Return the shared paths and each node's version, from the sync agent's last status."""
-        status = self._gate.said
+        status = self._gate.last_status
         paths, nodes = (status["paths"], dict(status["nodes"])) if status else ([], {})
         version = max((path["version"] for path in paths), default=0)
         return SyncData(version=version, paths=paths, nodes=nodes | ({self._config.me.name: version} if paths else {}))
@@ -256,7 +256,7 @@ class SharedPaths(Controller):
             with suppress(FarmError):  # Without an engine, the last answer has to do.
                 members = self._members(await self._engine.report())
                 await self._ask_agent(members)
-            if self._gate.said is None:
+            if self._gate.last_status is None:
                 raise self._process.not_running_error()
         return self._data()
 

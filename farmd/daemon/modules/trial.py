@@ -427,10 +427,12 @@ def _with_outcome(
         text = "has not passed its drill: it started on its standby, but without the data that lie outside its mirror"
         return record.answered_without_data(now_s, text)
     if outcome.good:
-        text = f"started on a clone of its standby's replica and answered after {outcome.seconds:.1f} s: {outcome.said}"
+        text = (
+            f"started on a clone of its standby's replica and answered after {outcome.seconds:.1f} s: {outcome.message}"
+        )
         return record.passed(now_s, text)
     record = replace(record, paths=outcome.paths)
     if outcome.doubt and not record.passed_s:  # One pass has shown that the sandbox suits the application.
-        text = f"could not be tried on its standby: {outcome.doubt}. In the drill, {outcome.said}"
+        text = f"could not be tried on its standby: {outcome.doubt}. In the drill, {outcome.message}"
         return record.missed(now_s, text, is_failure=False)
-    return record.missed(now_s, f"did not work on a clone of its standby's replica: {outcome.said}", is_failure=True)
+    return record.missed(now_s, f"did not work on a clone of its standby's replica: {outcome.message}", is_failure=True)

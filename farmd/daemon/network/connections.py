@@ -447,7 +447,7 @@ class SocketCensus(Controller):
             self._nat.poll(ballot, report.at_ns)  # It keeps a pace of its own.
             with self._costing():
                 noted = sessions_since(self._config.pin_dir, report.at_ns - _SESSION_NS)
-                heard = choose_sessions(noted, self._nat.found, self._rules, report.bitmaps)
+                heard = choose_sessions(noted, self._nat.connection_buckets, self._rules, report.bitmaps)
         with self._costing():
             socket_count = self._sockets.count(report.bitmaps)
             return take_census(socket_count, self._rules, report.bitmaps, heard, heard_all=self._has_heard_all(report))

@@ -108,7 +108,7 @@ class FirewallMonitor(Controller):
         self._untested: list[int] = []
         """Ports that NAT passes on for the VIP, but not for this server's own address, which its peer tries."""
         self._config, self._engine, self._nodes = config, engine, nodes
-        self._found: list[_ClosedPort] = []
+        self._closed_on_next: list[_ClosedPort] = []
         """Ports of the next server that do not answer."""
         self._heard: list[_ClosedPort] = []
         """The closed ports of this server, as the previous server found them."""
@@ -128,7 +128,7 @@ class FirewallMonitor(Controller):
 
     async def show(self) -> ControllerStatus:
         """Report the ports that clients may not reach, on this node and on the next one."""
-        closed, me = [*self._found, *self._heard], self._config.me
+        closed, me = [*self._closed_on_next, *self._heard], self._config.me
         untested = (PORT_UNTESTED(me=me.name, port=port, address=me.addresses[0]) for port in self._untested)
         return ControllerStatus(
             [*closed, *self._refusals], findings=[*map(_finding, closed), *untested, *self._mirror_ports]
@@ -151,9 +151,9 @@ class FirewallMonitor(Controller):
         ring = others_in_ring_order(self._config, await self._engine.report())
         self._heard = await self._own_closed_ports(ring[-1]) if ring else []
         closed, self._refusals = await self._try_ports(ring[0]) if ring else ([], [])
-        before = {earlier["port"] for earlier in self._found}
-        self._found = [_closed_port(ring[0].name, port) for port in closed]
-        for port, closed_port in zip(closed, self._found, strict=True):
+        before = {earlier["port"] for earlier in self._closed_on_next}
+        self._closed_on_next = [_closed_port(ring[0].name, port) for port in closed]
+        for port, closed_port in zip(closed, self._closed_on_next, strict=True):
             if port not in before:
                 self._emit("port.closed", closed_port["why"], {"member": ring[0].name, "port": port})
         own_address = self._config.me.addresses[0]

@@ -99,7 +99,7 @@ class EngineSupervisor(EngineClient):
         self._is_first_engine = True
         """False once this farmd has replaced an engine. The next reads farm.toml itself, and may find a later edit."""
         self._link: Line | None = None
-        self._found = asyncio.Event()
+        self._first_engine_in_use = asyncio.Event()
         """Set when farmd has taken its first engine into use."""
         self._waits_until_s = time.monotonic() + _FIRST_S
         self._writing: asyncio.Task[None] | None = None
@@ -128,7 +128,7 @@ class EngineSupervisor(EngineClient):
                     await asyncio.sleep(_RESTART_PAUSE_S)
                 elif await self._take_over(link):
                     self._link = link
-                    self._found.set()
+                    self._first_engine_in_use.set()
                     self._writing = asyncio.create_task(self._keep_voter_set(), name="voter set")
                     await link.lost.wait()
                     self._link = None
@@ -253,7 +253,7 @@ class EngineSupervisor(EngineClient):
 
         Just after farmd's start, waits until the engine has been found.
         """
-        await is_set_within(self._found, max(0.0, self._waits_until_s - time.monotonic()))
+        await is_set_within(self._first_engine_in_use, max(0.0, self._waits_until_s - time.monotonic()))
         if self._link is None:
             raise self._process.not_running_error()
         return self._link

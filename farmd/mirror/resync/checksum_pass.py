@@ -45,10 +45,10 @@ class ChecksumPass(ChecksumRun):
                 from_disk=from_disk or only or options.mode is PassMode.VERIFY,
             )
         )
-        self.found: tuple[Difference, ...] = ()
+        self.first_findings: tuple[Difference, ...] = ()
         """The first findings, once `run` has ended."""
         self.more = False
-        """The pass had more findings than `found` holds."""
+        """The pass had more findings than `first_findings` holds."""
 
     def run(self, sock: socket.socket, *, source: bool, keys: Keys | None, peer: str) -> PassProgress:
         """Run the pass to its end, and close `sock`. Blocks until then, or until `stop`. Raises FarmError."""
@@ -59,8 +59,10 @@ class ChecksumPass(ChecksumRun):
             end = self.source if source else self.target
             try:
                 counters = end(plain.fileno(), plain.fileno())
-                self.found = tuple(_first_findings(self.findings()))
-                self.more = len(self.found) < counters.files_differing + counters.files_changing + counters.errors
+                self.first_findings = tuple(_first_findings(self.findings()))
+                self.more = (
+                    len(self.first_findings) < counters.files_differing + counters.files_changing + counters.errors
+                )
             finally:
                 self.close()
         return counters

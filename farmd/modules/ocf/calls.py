@@ -46,12 +46,13 @@ _MEANINGS = {
 
 @dataclass(frozen=True, slots=True)
 class AgentEnd:
-    """The result of an OCF agent's action. `said` is the agent's exit reason, or else its last line of output."""
+    """The result of an OCF agent's action."""
 
     agent: OcfAgent
     action: str
     status: int
-    said: str = ""
+    exit_reason: str = ""
+    """The exit reason that the agent gave, or else its last line of output."""
 
     @property
     def is_good(self) -> bool:
@@ -70,7 +71,7 @@ class AgentEnd:
         if not self.status:
             return f"{self.action} of agent {self.agent.name} has succeeded"
         meaning = f" ({_MEANINGS[self.status]})" if self.status in _MEANINGS else ""
-        detail = f": {private(self.said[:240])}" if self.said else ""
+        detail = f": {private(self.exit_reason[:240])}" if self.exit_reason else ""
         return f"{self.action} of agent {self.agent.name} ended with status {self.status}{meaning}{detail}"
 
 

@@ -39,7 +39,7 @@ class Farm:
         paths = [{"path": path, "is_certbots": path == CERTBOT} for path in (SITE, UPLOADS, CERTBOT)]
         calls = {
             "revisions": lambda _: self._api("_all"),
-            "revision": lambda _, number: self._api("_one", path_params={"number": number}),
+            "revision": lambda _, number: self._api("_show_revision", path_params={"number": number}),
             "configuration": lambda _: self._api("_current"),
             "compare_configuration": lambda _, **body: self._api("_compare", DifferenceBody(**body)),
             "change_configuration": lambda _, **body: self._api("_change", ChangeBody(**body)),

@@ -563,7 +563,7 @@ def test_charts_keep_the_greatest_numbers_and_say_them() -> None:
     assert short[-1] == long[-1] == {"node1": 500}
     drawn = curve([one["node1"] for one in short])
     assert drawn is not None
-    assert drawn.said == "6 to 500 ms, now 500 ms"
+    assert drawn.summary == "6 to 500 ms, now 500 ms"
     assert drawn.points.endswith("60.0,0.0")
     table = numbers("Checks", "Checks ago", [("node1", drawn), ("node2", None)])
     assert table is not None

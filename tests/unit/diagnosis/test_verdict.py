@@ -55,7 +55,7 @@ def test_a_node_without_clients_is_no_fault_during_its_own_turn(rolled, is_healt
 def test_all_nodes_know_of_a_file_that_is_deleted_on_one_however_many_are_new(first_change, counted, state):
     changes = [{"name": "cache", "kind": first_change}]
     path = {"path": "/var/www", "state": "current", "cause": "", "change_count": 21, "changes": changes} | counted
-    gate = SyncGate(said={"paths": [path], "lagging": [], "silent": {}})
+    gate = SyncGate(last_status={"paths": [path], "lagging": [], "silent": {}})
     report(cluster := Cluster(), "node2", *gate.findings("node2", has_lease=True))
     health, states = judge(cluster)
     assert [cause.identity for cause in health.causes] == [("sync-local-change", Subject(("node2",), (), "/var/www"))]

@@ -177,4 +177,4 @@ async def test_a_probe_fails_if_the_agent_hides_the_failure_of_its_tool(bench, t
         (bench.folder / "shop/bin/own").write_text(STAND_IN_FOR_A_CLOUD)
         (bench.folder / "shop/bin/own.tool").write_text(tool)
         end = await supervisor.agent_calls.ask(OcfAgent("bin/own", "ip", routes_vip=True), "monitor", is_probe=True)
-    assert (end.status, end.said) == (status, said)
+    assert (end.status, end.exit_reason) == (status, said)

@@ -11,7 +11,7 @@ from tests.unit.sync.cluster import SITE, Cluster
 def test_new_files_do_not_hide_a_deleted_one(tmp_path):
     def severities():
         agent.do("compare", scan=True)
-        gate = SyncGate(said={"paths": [agent.poll()], "lagging": [], "silent": {}})
+        gate = SyncGate(last_status={"paths": [agent.poll()], "lagging": [], "silent": {}})
         return [finding.kind.severity for finding in gate.findings("node1", has_lease=True)]
 
     with closing(Cluster(tmp_path, 1, (SITE,))) as cluster:

@@ -33,7 +33,7 @@ class Fitness:
         """The groups in which NOT_WELL costs only `LAST_RESORT_PENALTY`."""
         self._until_ns: dict[int, int] = {}
         self._hold_down = HoldDown(timing)
-        self.said = b""
+        self.unavailable = b""
         """For heartbeats: the worst unavailability of each group, without zeros at the end."""
         self.penalties = b""
         """For heartbeats: the penalty of each group, without zeros at the end."""
@@ -87,11 +87,11 @@ class Fitness:
                 if cause is Unavailability.NOT_WELL and group in self.last_resort:
                     penalty = LAST_RESORT_PENALTY
                 penalties[group] = min(penalties.get(group, 0) + penalty, FULL_PENALTY)
-        before = self.said, self.penalties
+        before = self.unavailable, self.penalties
         groups = range(max(worst, default=-1) + 1)
-        self.said = bytes(worst.get(group, Unavailability.NONE) for group in groups)
+        self.unavailable = bytes(worst.get(group, Unavailability.NONE) for group in groups)
         self.penalties = bytes(penalties.get(group, 0) for group in groups)
-        return (self.said, self.penalties) != before
+        return (self.unavailable, self.penalties) != before
 
     def next_ns(self) -> int:
         """Return when the next hold-down ends; FAR_NS if none is running."""

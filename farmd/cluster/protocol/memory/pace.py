@@ -15,9 +15,9 @@ from farmd.model.cluster.nodes import NodeId
 class NodeRest:
     """The heartbeat and peers that a resting node, which has nothing to decide, keeps repeating (`resting`)."""
 
-    said: Heartbeat
+    heartbeat: Heartbeat
     heard: tuple[Peer, ...]
-    """The peers that `said` names, in its order."""
+    """The peers that `heartbeat` names, in its order."""
     direct: tuple[Peer, ...]
     """The peers in `heard` that send this node every heartbeat."""
 
@@ -26,7 +26,7 @@ class NodeRest:
 class BeatPace:
     """The state of this node's heartbeat sending: repeats, spared peers, extra heartbeats. See `beating`."""
 
-    said: Heartbeat | None = None
+    last_full: Heartbeat | None = None
     """The last heartbeat that was sent in full at its regular time."""
     repeats: int = 0
     """How often it has been repeated since."""

@@ -44,7 +44,7 @@ class AddressMonitor:
     def __init__(self, agent: Agent, folder: Path) -> None:
         self._agent, self._folder = agent, folder
         self._read_at_s = 0.0
-        self._found = BLANK
+        self._read_generation = BLANK
         """The generation that the register held at the last reading."""
 
     async def run(self) -> None:
@@ -143,7 +143,7 @@ class AddressMonitor:
     async def _read_if_due(self) -> None:
         """Read the register if its interval has passed or it lacked this node's generation, and pass it on if safe."""
         agent = self._agent
-        if time.monotonic() < self._read_at_s and self._found == agent.core.record.generation:
+        if time.monotonic() < self._read_at_s and self._read_generation == agent.core.record.generation:
             return
         # If the register lacks this node's generation, a primary's core counts the register as lost and claims it
         # again. That is safe only if the peer asks the same arbiter, or this node is alone. In other cases the core
@@ -152,6 +152,6 @@ class AddressMonitor:
         self._read_at_s = 0.0
         if (register := await agent.failover.read()) is None:
             return
-        self._found, self._read_at_s = register.generation, time.monotonic() + _READ_S
+        self._read_generation, self._read_at_s = register.generation, time.monotonic() + _READ_S
         if may_notify_core:
             agent.post(RegisterRead(register))

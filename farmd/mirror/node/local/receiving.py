@@ -144,7 +144,7 @@ class Receiving:
         reporter.start()
         try:
             counters = checksum_pass.run(sock, source=False, keys=_keys(target), peer=target.peer)
-            for differences in in_parts(checksum_pass.found, lambda difference: difference.path):
+            for differences in in_parts(checksum_pass.first_findings, lambda difference: difference.path):
                 self._send(calls.PassFound(target.token, differences))
             return calls.PassEnded(target.token, asdict(counters), checksum_pass.more)
         except (FarmError, OSError) as error:

@@ -176,7 +176,9 @@ class Comparisons:
                 return counters, []
             again, findings = await self._recheck_with_retries(epoch, findings, repair=repair)
         except (TimedOut, TooManyFindings) as error:
-            await self._note_unfinished(error.found if isinstance(error, TooManyFindings) else findings, began_ns)
+            await self._note_unfinished(
+                error.first_findings if isinstance(error, TooManyFindings) else findings, began_ns
+            )
             raise
         for counter, kind in (("errors", DifferenceKind.UNREADABLE), ("files_changing", DifferenceKind.CHANGING)):
             paths = [finding.path for finding in findings if finding.kind is kind]

@@ -59,12 +59,12 @@ NOT_COMPARED = (DifferenceKind.UNREADABLE, DifferenceKind.CHANGING)
 
 
 class TooManyFindings(FarmError):
-    """A verify has found more than its report holds. `found` has the first findings."""
+    """A verify has found more than its report holds. `first_findings` are those that fit."""
 
     def __init__(self, findings: list[Difference]) -> None:
         error = VERIFY_FOUND_TOO_MUCH.error(count=len(findings))
         super().__init__(error.subject, error.cause, error.next_step)
-        self.finding, self.values, self.found = error.finding, error.values, findings
+        self.finding, self.values, self.first_findings = error.finding, error.values, findings
 
 
 @dataclass(slots=True)
@@ -97,7 +97,7 @@ class Resync:
         self.config, self._keys, self._receiver_folder, self.root = config, keys, receiver_folder, root
         self._peer, self._pace_log_resync = peer, pace_log_resync
         self._answers: dict[int, asyncio.Future[PassEnded]] = {}
-        self._found: dict[int, list[Difference]] = {}
+        self._findings_by_token: dict[int, list[Difference]] = {}
         self._checksum_pass: ChecksumPass | None = None
         self._rate = self.ceiling_bytes_s = config.rate_bytes_s
         """`ceiling_bytes_s` is the administrator's limit. `_rate` is the present limit, which `pace` sets. 0: none."""
@@ -143,7 +143,7 @@ class Resync:
     def _on_found(self, message: messages.TargetFound) -> None:
         """Collect differences that the target has found in a running pass. Its final answer comes after all of them."""
         if message.event.token in self._answers:
-            self._found.setdefault(message.event.token, []).extend(message.event.findings)
+            self._findings_by_token.setdefault(message.event.token, []).extend(message.event.findings)
 
     def _on_answer(self, message: messages.TargetEnded) -> None:
         """Wake the task that waits for the target's final answer to a pass or resync."""
@@ -341,7 +341,7 @@ class Resync:
             answer = answered.result()
             if answer.error is not None or answer.progress is None:
                 raise _peer_error(answer.error or "its answer has no counters")
-        findings = self._found.pop(token, [])
+        findings = self._findings_by_token.pop(token, [])
         if answer.more and mode is PassMode.VERIFY:
             raise TooManyFindings(findings)
         return answer.progress, findings
@@ -353,7 +353,7 @@ class Resync:
         If the work fails and the peer sends a reason, raise the peer's reason. This node's own error may say only that
         the connection broke. But if the peer only repeats this node's error, raise that error as this node's.
         """
-        self._found.clear()
+        self._findings_by_token.clear()
         answered = self._answers[token] = asyncio.get_running_loop().create_future()
         try:
             yield answered

@@ -1020,7 +1020,7 @@ async def test_the_newest_revision_has_the_warnings_of_its_change(cluster: Clust
         text = f"{files.farm_toml}[[rule]]\nport = {port}\n"
         text += 'name = "web"\nvip = "192.0.2.100"\nprotocol = "tcp"\n'
         made, _ = await cluster.change("node0", replace(files, farm_toml=text), "ops", "a test")
-    said = await api_of(cluster.keepers["node0"])._one(Mock(path_params={"number": made.number}))
+    said = await api_of(cluster.keepers["node0"])._show_revision(Mock(path_params={"number": made.number}))
     assert "Nobody will serve this any more" in said["with_warnings"].removeprefix(said["difference"])
 
 

@@ -75,7 +75,7 @@ def test_only_a_commanded_return_has_no_hold_down():
     for is_commanded, said in ((False, bytes([Unavailability.RECOVERING])), (True, b"")):
         fitness.change(0, 0, Unavailability.NOT_WELL, 1, is_commanded=True)
         fitness.change(1, 0, Unavailability.NOT_WELL, 0, is_commanded=is_commanded)
-        assert fitness.said == said
+        assert fitness.unavailable == said
 
 
 def test_drained_nodes_are_no_relief_and_do_not_count_for_a_canarys_share():
