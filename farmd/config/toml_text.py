@@ -44,7 +44,10 @@ _TOKEN = re.compile(
 
 
 def read_text(path: FilePath, missing: str = "Write one, or name another file.") -> str:
-    """Read and decode the configuration file `path`. Raises ConfigError if it is unreadable, too long or no text."""
+    """Read and decode the configuration file `path`. Raises ConfigError if it is unreadable, too long or no text.
+
+    `missing` is the error's next step if the file does not exist.
+    """
     return decode(read_bytes(path, missing), path)
 
 
@@ -83,7 +86,10 @@ def config_error(errors: Iterable[ValidationError], text: str, path: FilePath) -
 
 
 def _offsets(text: str) -> dict[tuple[Path, EntryPart], int]:
-    """Return where each key and value begins. A table without braces is where its name first stands."""
+    """Return the offset in the valid TOML `text` of each key and each value, by (path, part).
+
+    A table without braces is at the place where its name first stands.
+    """
     offsets: dict[tuple[Path, EntryPart], int] = {((), EntryPart.VALUE): 0}
     for entry in scan(text):
         path = entry.path
@@ -116,8 +122,8 @@ def key_text(key: str) -> str:
 
 
 def _check_limits(text: str, path: FilePath) -> None:
-    """Raise ConfigError if `text` is nested too deeply or has too many or too long words, which
-    would overload tomllib.
+    """Raise ConfigError if `text` would overload tomllib: it is nested too deeply, or has too many
+    or too long words.
     """
     depth = dots = words = 0
     for token in _TOKEN.finditer(text):
@@ -140,8 +146,9 @@ def _check_limits(text: str, path: FilePath) -> None:
 
 
 def _syntax_problem(message: str, text: str, path: FilePath) -> Problem:
-    """Convert tomllib's error `message`, which ends in "(at line 3, column 1)", to a problem with a place and a next
-    step.
+    """Convert tomllib's error `message` about `text`, from the file `path`, to a problem with a place and a next step.
+
+    The place comes from the end of the message, such as "(at line 3, column 1)".
     """
     what, _, where = message.rpartition(" (at ")
     if match := re.fullmatch(r"line (\d+), column (\d+)\)", where):
@@ -211,9 +218,7 @@ class _Scanner:
         return self._entries
 
     def _scan_header(self) -> tuple[Path, tuple[slice, ...]]:
-        """Consume a `[table]` or `[[table]]` header, and return its path with array indexes, and
-        the spans of its keys.
-        """
+        """Consume a `[table]` or `[[table]]` header; return its path with array indexes, and the spans of its keys."""
         self._accept("[")
         is_array = self._accept("[")
         path: Path = ()
@@ -239,7 +244,10 @@ class _Scanner:
         return end
 
     def _scan_entry(self, kind: EntryKind, holder: Path, index: int | None = None) -> TomlEntry:
-        """Consume one `key = value` in `holder`, or its array item number `index`, and return the entry."""
+        """Consume one `key = value` in `holder`, or its array item number `index`, and return it as an entry of `kind`.
+
+        The items nested in the value are recorded; the entry itself is not.
+        """
         start = self._next_start()
         steps, keys = self._scan_key() if index is None else ((index,), ())
         self._accept("=")

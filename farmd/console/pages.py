@@ -109,8 +109,9 @@ async def node_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress) ->
 
 
 async def service_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
-    """Build the page of a module, a group of rules or a mirror. `?client=ADDRESS` adds which node
-    serves that client.
+    """Build the page of the module, group of rules or mirror that `wanted` names. Raise FarmError if there is none.
+
+    `?client=ADDRESS` adds which node serves that client.
     """
     seen = await poller.poll(visit)
     kind, name = ServiceKind(wanted.path["kind"]), wanted.path["name"]
@@ -174,7 +175,9 @@ async def _chart_values(
     stories: Sequence[StoryData],
     group: str = ALL_SERVICES,
 ) -> dict[str, Any]:
-    """Return the template values for a page's chart of `nodes`, for one `group` or for all.
+    """Fetch the history for a page's chart of `nodes`, for one `group` or for all, and return the template values.
+
+    The chart marks the failovers in `stories`.
 
     `?show=` chooses the measure, and `?span=` the time.
 
@@ -289,7 +292,8 @@ async def add_module_page(poller: ClusterPoller, visit: Visit, wanted: PageAddre
 def plan_page(seen: Seen, name: str, plan: PlanData, failure: FarmError | None = None, *, data_on: str) -> Page:
     """Build the page on which the user reviews and edits the `plan` for the new module `name`.
 
-    `data_on` is the node that has the module's data, if any.
+    `failure` is the error of an earlier attempt, which the page shows. `data_on` is the node that has the module's
+    data; "" if there is none.
     """
     values: dict[str, Any] = {
         "name": name,
@@ -303,7 +307,10 @@ def plan_page(seen: Seen, name: str, plan: PlanData, failure: FarmError | None =
 
 
 async def _get_from_all(seen: Seen, visit: Visit, what: str) -> dict[str, Any]:
-    """Fetch `/v1/WHAT` from every node that answers, by node and this one first. Raise FarmError if this one fails."""
+    """Fetch `/v1/WHAT` from every node that answers, and return the data by node name, the console's own node first.
+
+    Raises FarmError if that node fails.
+    """
     local_data = (await visit.get(f"/v1/{what}")).data
     return {seen.asked: local_data} | await visit.get_of_nodes(seen, seen.others, what, _OTHERS_S)
 

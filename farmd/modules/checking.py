@@ -43,7 +43,12 @@ class ModuleChecks:
         agents: OcfCalls | None = None,
         was_held: WasHeld = never_held,
     ) -> None:
-        """Create the checks of a module. `group` is the control group in which check scripts run."""
+        """Set up the checks of the module `config`, without starting any.
+
+        `group` names the control group in which check scripts run. `untried` tracks the new checks that have never
+        passed. `on_news` is called when a result may have changed. `was_held` tells whether the mirror has held up
+        writes, so that a failure does not count.
+        """
         self._config, self._scripts, self._outside = config, scripts, outside
         self._group, self._on_news, self._agents = group, on_news, agents
         self.untried = untried
@@ -60,7 +65,7 @@ class ModuleChecks:
         return ControlGroup(self._group)
 
     async def begin(self) -> None:
-        """Kill the scripts of checks that a killed farmd has left running, and find the untried checks."""
+        """Kill check scripts that a killed farmd has left running, and find the new checks that have never passed."""
         self.untried.begin({check.resource for check in self._config.checks if self._why_unbuildable(check)})
         await self.group.kill()
 
@@ -72,7 +77,10 @@ class ModuleChecks:
         self._percentages.clear()
 
     def set_resource_state(self, name: str, state: ResourceState) -> None:
-        """Record the `state` that a script reports for the resource `name`."""
+        """Record the `state` that a script reports for the resource `name`.
+
+        The report of a looping check script that was already ended is ignored.
+        """
         if any(check.goes_on and check.resource == name for check in self._config.checks):
             # Ignore a checker that was ended: its report that the application has stopped may arrive late.
             watch = self._watches.get(name, (None, None))[1]
@@ -87,7 +95,7 @@ class ModuleChecks:
         return {name: watch.state for name, (_, watch) in self._watches.items()} | self._states_from_scripts
 
     def states_for_rules(self) -> dict[str, ResourceState]:
-        """Return the resource states that failover rules evaluate: an untried check counts as up."""
+        """Return the resource states that failover rules evaluate. A new check that has never passed counts as up."""
         untried = self.untried.resources
         return {name: ResourceState.UP if name in untried else state for name, state in self.states().items()}
 
@@ -101,7 +109,10 @@ class ModuleChecks:
         return {name: watch.not_run for name, (_, watch) in watches if isinstance(watch, CheckWatch) and watch.not_run}
 
     def redirect_only_checks(self) -> dict[str, str]:
-        """Return the checks that decide about clients and get only an HTTP redirect, each with the redirect's URL."""
+        """Return the HTTP checks that decide about clients and get only a redirect, each with the redirect's URL.
+
+        A check is left out if another check gets the page itself. The keys are the checks' resource names.
+        """
         redirects = {}
         seeing = []
         for name in self.deciding():
@@ -152,13 +163,19 @@ class ModuleChecks:
         return min(seen, default=CheckSymptom.UNKNOWN)
 
     def recheck(self, *, passing: bool) -> None:
-        """Rerun the checks that decide about clients now: the passing ones if `passing`, else the failing ones."""
+        """Rerun at once the checks that decide whether this node gets clients: the passing ones, or else the failing.
+
+        `passing` says which of the two.
+        """
         for watch in self._deciding_watches():
             if isinstance(watch, CheckWatch) and watch.good is passing:
                 watch.recheck()
 
     def deciding(self) -> list[str]:
-        """Return the resources of the checks that decide about clients, also while these do not run."""
+        """Return the resource names of the checks that decide whether this node gets clients, running or not.
+
+        Those are the checks of the running application that have an action, except new ones that have never passed.
+        """
         running = (check for check in self._config.checks if check.phase is CheckPhase.RUNNING)
         acting = (check.resource for check in running if check.action is not ModuleAction.NONE)
         return [name for name in acting if name not in self.untried.resources]
@@ -166,7 +183,7 @@ class ModuleChecks:
     async def poll_now(self, resource: str) -> tuple[bool, str]:
         """Run the check of `resource` now, and return whether it passes, and its message.
 
-        A looping script is not run again: its last report counts.
+        A looping script is not run again: its last report counts. A check that is not started counts as failing.
         """
         if resource not in self._watches:
             return False, f"{resource} does not run"
@@ -175,7 +192,10 @@ class ModuleChecks:
         return passes, watch.text
 
     def may_pass(self, resources: Collection[str]) -> bool:
-        """Return whether all `resources` are down but may be up in a moment: they rise, or are being rechecked."""
+        """Return whether all `resources` are down but may be up in a moment; False if `resources` is empty.
+
+        That holds for a check whose last run has passed, but not yet often enough, or that is being run again.
+        """
         watches = [self._watches.get(name, (None, None))[1] for name in resources]
         return bool(watches) and all(
             isinstance(watch, CheckWatch) and watch.state is ResourceState.DOWN and (watch.good or watch.is_stale)
@@ -183,11 +203,16 @@ class ModuleChecks:
         )
 
     def lowest_percentage(self) -> tuple[int, str]:
-        """Return how much of its weight the checks leave this node, and the resource of the check that says so."""
+        """Return the lowest percentage of its weight that a check leaves this node, and that check's resource name.
+
+        Return (100, "") if no check sets the weight.
+        """
         return min(((percent, name) for name, percent in self._percentages.items()), default=(100, ""))
 
     def _note_percentage(self, resource: str, percent: int) -> None:
-        """Record the percentage of its weight that the check of `resource` leaves this node, and notify the owner."""
+        """Record the percentage of its weight that the check of `resource` leaves this node, and
+        notify the supervisor.
+        """
         self._percentages[resource] = percent
         self._on_news()
 
@@ -225,9 +250,10 @@ class ModuleChecks:
         return ""
 
     def _start_watch(self, check: ModuleCheck, patience: int) -> CheckWatch | LoopingScript:
-        """Start running `check`, and return its watch. A check that cannot be built gets a watch that always fails.
+        """Start running `check` repeatedly, and return the object that tracks its results.
 
-        Never raises, because the module's commands pass through this method.
+        `patience` multiplies the time that the application gets for its first good answer; 0: no grace. A check that
+        cannot be built always fails. Never raises, because the module's commands pass through this method.
         """
         if not (fault := self._why_unbuildable(check)):
             try:
@@ -238,7 +264,10 @@ class ModuleChecks:
         return CheckWatch(BrokenCheck(fault), pace, lambda: self._on_state_change(check.resource))
 
     def _build_watch(self, check: ModuleCheck, patience: int) -> CheckWatch | LoopingScript:
-        """Build and start the watch that runs `check`. `patience` multiplies the wait for the first good answer."""
+        """Start running `check` repeatedly, and return the object that tracks its results.
+
+        `patience` multiplies the time that the application gets for its first good answer; 0: no grace.
+        """
         environment = self._scripts.environment
         group = ControlGroup(f"{self._group}/{check.resource.replace('/', '_')}")
         first_s = _FIRST_GOOD_S * patience if check.kind in ANSWERS and not self._is_condition(check) else 0.0
@@ -269,14 +298,16 @@ class ModuleChecks:
         return check.phase is CheckPhase.BEFORE and bool(is_chosen_by)
 
     def _on_state_change(self, resource: str) -> None:
-        """Emit an event with the new state of the check of `resource`, and notify the module's supervisor."""
+        """Note the new state of the check of `resource` for the story of a failover, and notify the module's
+        supervisor.
+        """
         if resource in self._watches:
             watch = self._watches[resource][1]
             self._outside.note("module.check", f"{resource} is {watch.state}: {watch.text}")
         self._on_check_result()
 
     def _on_check_result(self) -> None:
-        """Mark the checks that pass as tried, and notify the module's supervisor."""
+        """Record which new checks have now passed, so that farmd acts on them, and notify the module's supervisor."""
         watches = self._watches.items()
         self.untried.passed(
             {name for name, (_, watch) in watches if watch.good and watch.state is not ResourceState.DOWN}

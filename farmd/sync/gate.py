@@ -50,7 +50,11 @@ class SyncGate:
     last_status: SyncStatus | None = None
 
     def record_status(self, status: SyncStatus) -> None:
-        """Store the sync agent's latest `status`, and end the doubt after an absence once it has asked the others."""
+        """Store the sync agent's latest `status`.
+
+        If the agent has asked the other nodes for their versions since this node last had no lease, that absence no
+        longer keeps clients away.
+        """
         away_ns = max(self.away_ns, status["away_ns"])
         self.last_status, self.away_ns = status, 0 if status["sure_ns"] > away_ns else away_ns
 
@@ -63,11 +67,19 @@ class SyncGate:
 
     @property
     def is_open(self) -> bool:
-        """Whether the node may get its clients back. While the gate is neither open nor closed, they stay put."""
+        """Whether the node may get clients: its shared paths are fit, and its agent has asked the others for their
+        versions.
+
+        While neither this nor `is_closed` is true, the node's clients stay where they are.
+        """
         return not self.is_closed and self.last_status is not None and self.last_status["sure_ns"] > 0
 
     def findings(self, me: str, *, has_lease: bool) -> Iterator[Finding]:
-        """Yield the findings about this node's shared paths and its peers, first those that close the gate."""
+        """Yield the findings about the shared paths of this node, `me`, and its peers; first those that keep clients
+        away.
+
+        Findings about peers need `has_lease`. Nothing is yielded before the agent's first status.
+        """
         if (status := self.last_status) is None:
             return
         for path in status["paths"]:

@@ -63,7 +63,7 @@ class StatusText:
         return self.verbose or self.name is not None
 
     def _is_wanted(self, *names: str) -> bool:
-        """Return whether a row about `names` is shown: no NAME was given, or it is among them."""
+        """Return whether to show a row about `names`: the user asked for no particular name, or for one of these."""
         return self.name is None or self.name in names
 
     def _age(self, at: str | None) -> str:
@@ -167,8 +167,9 @@ class StatusText:
         return [(*place, by_module_and_node[place]) for place in sorted(by_module_and_node) if self._is_wanted(*place)]
 
     def _modules_table(self, *, is_detailed: bool) -> str:
-        """Return the table of modules. Unless `is_detailed`, it has only those that are not ready or faulty on some
-        node.
+        """Return the table of modules on their nodes; "" if it has no row.
+
+        Unless `is_detailed`, it has only the modules that are not ready, or are faulty, on some node.
         """
         placed = self._placed_modules()
         troubled = {
@@ -271,7 +272,10 @@ class StatusText:
 
 
 def _why_unknown(member: MemberData, node_status: FarmStatus | str | None) -> str:
-    """Return why the node `member` has not reported a mirror module. `node_status` is None if it was not asked."""
+    """Return why the node `member` has not reported the state of a mirror module.
+
+    `node_status` is that node's status, a text that says why it gave none, or None if it was not asked.
+    """
     node, state = member["name"], member["state"]
     if node_status is not None:
         return node_status if isinstance(node_status, str) else f"farmd on {node} does not manage it"
@@ -286,7 +290,10 @@ def _with_code(problem: ProblemData) -> str:
 
 
 def node_facts(status: FarmStatus, now: str) -> Iterator[tuple[str, str]]:
-    """Yield (label, text) pairs about one node's internals: its view, lease, voters, filter and open conditions."""
+    """Yield (label, text) pairs about one node's internals: its view, lease, voters, filter and open conditions.
+
+    Ages are counted up to `now` (RFC 3339). A text may be empty.
+    """
     view, lease, members = status["view"], status["lease"], status["members"]
     if view is None:
         yield "view", "none yet"

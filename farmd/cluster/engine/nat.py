@@ -37,6 +37,9 @@ class NatWatch:
     """Polls this node's connection tracking for connections to VIPs that NAT passes on."""
 
     def __init__(self, config: FarmConfig, hash_key: bytes) -> None:
+        """Prepare to watch the VIPs and rules of `config`. `hash_key` is the cluster's key that hashes clients to
+        buckets.
+        """
         self._config = config
         self._hash_key = hash_key
         rules = config.placing_rules()
@@ -100,9 +103,10 @@ class NatWatch:
         self._next_s = monotonic() + self._pause_s(thread_time() - began, is_calm=is_calm)
 
     def _pause_s(self, took_s: float, *, is_calm: bool) -> float:
-        """Return how long to pause after a poll that took `took_s` of processor time.
+        """Return how many seconds to pause after a poll that took `took_s` of processor time.
 
-        `is_calm`: the filter already knows the connections of the last move, so the pause may be longer.
+        `is_calm` says that the filter already knows the connections of the last move of buckets, so the pause may be
+        longer.
         """
         pause_s = max(_AGAIN_S, _REST * took_s)
         if is_calm:

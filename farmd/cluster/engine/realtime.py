@@ -52,6 +52,9 @@ class OverloadGuard:
     """
 
     def __init__(self, now_ns: int, emit: Callable[[str], None]) -> None:
+        """Start watching the engine's demand for the processor. `emit` gets the warning's text when
+        an overload begins.
+        """
         self._emit = emit
         self._since_ns, self._wanted_ns = now_ns, wanted_ns()
         self._next_ns = now_ns

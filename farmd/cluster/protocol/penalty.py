@@ -17,9 +17,10 @@ from farmd.model.cluster.unavailability import Unavailability
 def mark_unavailable(
     state: State, now_ns: int, group: int, cause: Unavailability, count: int, *, is_commanded: bool = False
 ) -> None:
-    """Record that `cause` affects `count` rules of `group` on this node, and update what the filter holds back.
+    """Record that this node cannot serve `count` rules of `group` for `cause`; 0 clears the cause.
 
-    See `Fitness.change`.
+    Also updates the groups in which the filter must not refuse new clients, because another node takes them.
+    `is_commanded` says that a person caused the change, which then lengthens no hold-down (`Fitness.change`).
     """
     state.fitness.change(now_ns, group, cause, count, is_commanded=is_commanded)
     update_guard(state)
@@ -46,10 +47,11 @@ def _counts_alike(state: State, node: NodeId) -> bool:
 
 
 def _penalties(state: State, now_ns: int, group: int, nodes: frozenset[NodeId]) -> dict[NodeId, int]:
-    """Return the penalty in `group` of each of `nodes`. One that is not heard or understood keeps its state in the
-    view.
+    """Return the penalty in `group` of each of `nodes`: the higher it is, the less of the group the node can serve.
 
-    Otherwise a voter that hears the node and a voter that does not would replace each other's views forever.
+    A node that is not heard, or numbers its groups differently, gets a penalty that keeps it available or unavailable
+    as in the adopted view. Otherwise a voter that hears the node and a voter that does not would replace each other's
+    views forever.
     """
     before = state.view.unavailable[group] if state.view.unavailable else frozenset()
     heard = (node for node in nodes if state.hears(now_ns, node) and _counts_alike(state, node))
@@ -82,7 +84,9 @@ def worse_nodes(
 ) -> frozenset[NodeId]:
     """Return the nodes of one group whose penalty is worse than the best, and so should get no new clients.
 
-    `penalties` has the members with a weight, and `out` those that are unavailable now.
+    `penalties` has the members with a weight, and `out` those that are unavailable now. The `drained` nodes are left
+    out of the comparison, unless all are drained or one of them can serve more rules than the others. If no node can
+    serve anything, those in `out` stay out.
     """
     able = frozenset(penalties)
     serving = able - drained
@@ -99,7 +103,10 @@ def worse_nodes(
 
 
 def update_guard(state: State) -> None:
-    """Tell the filter, on a change, the groups in which another member can serve more rules than this node."""
+    """Tell the filter in which groups another member can serve more rules than this node, if that has changed.
+
+    The filter then does not refuse new clients of those groups, since the other member will take them.
+    """
     others = state.view.members - state.view.lacking - {state.me}
     groups = set()
     for group, table in enumerate(state.view.weights):

@@ -74,7 +74,10 @@ def replay_elsewhere(state: State, now_ns: int) -> None:
 
 
 def _replay_moved(state: State, now_ns: int, moved: tuple[int, ...]) -> None:
-    """Replay SYNs of `moved` buckets: now if the old owner cannot have answered them, later if it may have."""
+    """Queue the replay of the unanswered SYNs in `moved`, which has a bitmap of buckets for each group.
+
+    They are replayed now if the old owner cannot have answered them, and put off for `replay_later` if it may have.
+    """
     replaced, unavailable = state.replaced, state.view.unavailable
     unfit = state.unfit_nodes()
     free, later = [], []

@@ -19,7 +19,7 @@ from farmd.model.cluster.view import NO_BALLOT
 
 
 def find_rest(state: State, now_ns: int) -> NodeRest | None:
-    """Return the heartbeat and peers with which this node can rest; None if something may soon need a decision.
+    """Return the heartbeat and peers that this node can repeat without a full tick; None if a decision may be near.
 
     Call this after a whole tick that has sent the regular heartbeat, and has left no request or election open.
     """
@@ -48,7 +48,11 @@ def find_rest(state: State, now_ns: int) -> NodeRest | None:
 
 
 def rest_on(state: State, now_ns: int, rest: NodeRest) -> bool:
-    """Repeat the heartbeat and return True if this node is still at rest. False means that a whole tick is needed."""
+    """Repeat the heartbeat stored in `rest` and return True, if there is still nothing for this node to decide.
+
+    Returns False, and sends nothing, if a full tick is needed: a peer or an echo is late, the lease runs low, or held
+    buckets are due for a check.
+    """
     if now_ns >= next_held_check_ns(state):
         return False
     late_ns, old_seq = now_ns - state.heartbeat_ns * 3 // 2, state.seq - 1

@@ -44,7 +44,10 @@ class MemberStates:
                 self._since[node] = (current, now_ns)
 
     def status(self, state: State, now_ns: int, *, is_asking: bool) -> NodeStatus:
-        """Return an immutable snapshot of this node and of all members as it sees them."""
+        """Update the members' states, and return an immutable snapshot of this node and of all members as it sees them.
+
+        `is_asking` says whether a request of this node is still pending, and is copied into the snapshot.
+        """
         self.update_states(state, now_ns)
         late = frozenset(node for node, since_ns in self._writing_since_ns.items() if now_ns - since_ns >= _WRITE_NS)
         return NodeStatus(

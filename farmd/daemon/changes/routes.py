@@ -95,7 +95,11 @@ class ConfigurationRoutes(Controller):
         is_in_force: bool,
         view: Callable[[], Awaitable[View | None]] = _no_view,
     ) -> None:
-        """Declare the routes. `held_up` returns why this node cannot use a revision; see `Daemon.why_held_up`."""
+        """Declare the routes of the configuration, whose changes `coordinator` carries out.
+
+        `is_in_force` says whether `config`, with which farmd started, is in force in the cluster. `view` returns the
+        current view, and `held_up` returns why this node cannot use a revision, or ""; see `Daemon.why_held_up`.
+        """
         super().__init__()
         admin = AccessRole.ADMIN
         self.routes = (
@@ -119,7 +123,10 @@ class ConfigurationRoutes(Controller):
         self._has_caught_up = False
 
     async def step(self) -> StepResult:
-        """Fetch missed revisions from all other nodes at the first step, and later poll for newer ones."""
+        """Keep this node's configuration up to date: fetch newer revisions, and undo one not confirmed in time.
+
+        The first step asks all other nodes, and later steps a random one.
+        """
         others = [member for member in self._config.members if member != self._config.me]
         if self._has_caught_up:
             await self._coordinator.keep_up(others)
@@ -181,7 +188,10 @@ class ConfigurationRoutes(Controller):
         return [] if before is None else edited(before.files, newest.taken_back(before).files)
 
     def _why_behind(self, newest: Revision) -> str:
-        """Return why this node does not use the cluster's newest revision, or "" if it knows of no reason."""
+        """Return why this node does not use the cluster's newest revision, or "" if it knows of no reason.
+
+        `newest` is this node's newest revision; one reason is that its files are not installed yet.
+        """
         is_placed = not newest.number or self._coordinator.archive.is_installed(newest)
         late = "its files are not in their place yet: the disk may be full or read-only"
         return self._why_unfit() or ("" if is_placed else late)
@@ -239,7 +249,10 @@ class ConfigurationRoutes(Controller):
         heard = await coordinator.heard() if via is Via.ROLLBACK else {}
 
         def make(old: Revision) -> tuple[ClusterFiles, str]:
-            """Return the checked files of the revision after `old`, and the change in words."""
+            """Return the files that the request asks for as successor of the revision `old`, and the change in words.
+
+            Raises FarmError if a rule refuses them. Also sets `changes` and `after` of the enclosing function.
+            """
             # Compute the difference now: farmd restarts right after the change, which could cut off a slow answer.
             nonlocal changes, after
             files, why = self._reviewed_files(body, old)
@@ -311,22 +324,26 @@ class ConfigurationRoutes(Controller):
         return await asyncio.to_thread(packages.examine, body, self._coordinator.farm_toml)
 
     def _describe_changes(self, old: ClusterFiles, new: ClusterFiles, view: View | None = None) -> str:
-        """Return the diff from the files `old` to `new`, with warnings. Raises ConfigError if `new`
-        is unusable here.
+        """Return the diff from the files `old` to `new` as text, followed by the warnings about that change.
+
+        With `view`, the current view, weights that would be lost are warned of too. Raises ConfigError if `new` is
+        unusable on this node.
         """
         return difference(old, new) + paragraphs(self._warnings(old, new, view))
 
     def _warnings(self, old: ClusterFiles, new: ClusterFiles, view: View | None) -> list[Finding]:
-        """Return the warnings about a change from the files `old` to `new`, including weights that
-        `view` would lose.
+        """Return the warnings about a change from the files `old` to `new`.
+
+        Unless `view` is None, they include the weights that were set by command in that view and would be lost.
         """
         after, before = (parse_for_this_node(files, self._coordinator.farm_toml) for files in (new, old))
         return [*warnings(before, after), *weights_warnings(self._config, after, view)]
 
     def _reviewed_files(self, body: WantedFiles, newest: Revision) -> tuple[ClusterFiles, str]:
-        """Return the files that `body` asks for and the change in words, after reviewing modules that a user wrote.
+        """Return the files that `body` asks for, based on the revision `newest`, and the change in words.
 
-        A rollback is not reviewed: it brings back what has run before.
+        Files and modules that a user wrote are validated first, which may raise FarmError. A rollback is not: it brings
+        back what has run before.
         """
         files, why = self._requested_files(body, newest)
         if body.is_edit or body.module is not None:
@@ -335,7 +352,11 @@ class ConfigurationRoutes(Controller):
         return files, why
 
     def _requested_files(self, body: WantedFiles, newest: Revision) -> tuple[ClusterFiles, str]:
-        """Return the files that `body` asks for, based on the revision `newest`, and the change in words."""
+        """Return the files that `body` asks for, based on the revision `newest`, and the change in words.
+
+        A `body` that names no change means the files on this node's disk. Raises FarmError if it names several, is
+        based on an older revision, or is refused. For a new tiebreaker, the store's folder is created.
+        """
         if body.based_on not in (None, newest.number):
             raise overtaken(newest)
         if len(body.changes) > 1:
@@ -388,7 +409,10 @@ class ConfigurationRoutes(Controller):
         return changed, summary(files, changed) or "the files that are in force already"
 
     def _make_authority(self, former: str, its_key: str) -> tuple[str, str]:
-        """Make the successor of the certificate authority `former`, and return its certificate and key."""
+        """Return the certificate and key of a new certificate authority that succeeds the present one.
+
+        `former` is the present authority's certificate and `its_key` its private key, both in PEM.
+        """
         return certificates.make_authority(self._config.farm, (former, its_key))
 
     def _no_change_text(self, newest: Revision) -> str:
@@ -421,9 +445,10 @@ class ConfigurationRoutes(Controller):
 
 
 def _unconfirmed_finding(left_s: float, is_undo_empty: bool) -> Finding:
-    """Return the finding for a change that waits `left_s` more seconds for its confirmation.
+    """Return the finding for a change of the configuration that waits `left_s` more seconds for its confirmation.
 
-    A negative `left_s` means that its undo is due.
+    A negative `left_s` means that its undo is due; if long overdue, the finding says that the undo is stuck.
+    `is_undo_empty` says that the undo would change no file.
     """
     if left_s < -_UNDO_S:
         return UNDO_STUCK_HERE(late_s=round(-left_s))

@@ -33,10 +33,10 @@ class OutsideData:
         self._searches: dict[tuple[str, ...], asyncio.Task[None]] = {}
 
     async def added_to(self, status: AgentStatus, modules: Container[str]) -> AgentStatus:
-        """Return a mirror's `status` with the field `outside`, if this node is primary and links lead out of the
-        mirror.
+        """Return a mirror's `status` with `outside` added: the folders outside the mirror to which its symlinks lead.
 
-        The mirrors of `modules` are returned unchanged.
+        The status is unchanged if there are none, this node is not primary, or the mirror is named in `modules`. The
+        search is repeated at most once a minute; a slow one shows in a later status.
         """
         if status["role"] != "primary" or status["name"] in modules:
             return status

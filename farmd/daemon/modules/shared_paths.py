@@ -122,9 +122,10 @@ class SharedPaths(Controller):
             await super().run()
 
     async def step(self) -> StepResult:
-        """Update the gate, ask the sync agent for its state, and update the gate again.
+        """Ask the sync agent whether this node's shared paths are current, and keep clients away while they are not.
 
-        The gate comes first, because the agent may be slow to answer.
+        That condition is also reported before asking, because the agent may be slow to answer. Return the problems and
+        the paths' versions for the status. Without shared paths, only end a leftover agent.
         """
         if not self._settings.shared:
             return await self._end_leftover_agent()
@@ -159,8 +160,10 @@ class SharedPaths(Controller):
         return [member.name for member in self._config.members if member.id in view.members]
 
     def _condition(self) -> Condition:
-        """Return the gate as a condition for serving: met if open, unmet if closed, unknown before
-        the agent has asked.
+        """Return whether this node's shared paths let it serve clients, as a condition for `Eligibility`.
+
+        It is met if they are current, unmet if they may be out of date, and unknown until the sync agent has asked the
+        other nodes.
         """
         if not self._gate.is_closed:
             return MET if self._gate.is_open else unknown("the sync agent has not asked the other nodes yet")
@@ -171,9 +174,10 @@ class SharedPaths(Controller):
         return unmet(next(errors, SYNC_UNCONFIRMED(me=me, cause="", port=SYNC_PORT)), is_planned=True)
 
     async def _apply_gate(self, report: EngineReport) -> None:
-        """Report the gate's condition for each gated group to the engine.
+        """Tell the engine, for each group that needs the shared paths, whether this node's copies let it serve.
 
-        A single-instance job that runs here goes on: its node may have lost the lease for a moment only.
+        A single-instance job that runs here goes on: its node may have lost the lease for a moment only. Does nothing
+        if the engine's `report` is for another configuration.
         """
         if not self._engine.goes_by_our_config(report):
             return
@@ -208,8 +212,9 @@ class SharedPaths(Controller):
                 replace_file(self._file, text.encode())
 
     async def _ask_agent(self, members: Sequence[str]) -> None:
-        """Fetch the sync agent's status for the gate, telling it the view's `members`. End it if
-        its settings are old.
+        """Tell the sync agent the view's `members`, and record its status, which decides whether this node may serve.
+
+        An agent with outdated settings is told to end. Raises FarmError if it does not answer.
         """
         status = await calls.GetSyncStatus(members, self._gate.away_ns).send(self._process.ask, within_s=_ANSWER_S)
         self._gate.record_status(status)

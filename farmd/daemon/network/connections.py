@@ -72,11 +72,11 @@ def take_census(
     *,
     heard_all: bool = True,
 ) -> Census:
-    """Return the census of the TCP sockets plus the connections without a socket, with the held buckets that are empty.
+    """Return the count of this node's connections, and the buckets that have moved away and have none left.
 
-    `sessions` has the group and the bucket of each recent UDP session, and of each connection that NAT passes on.
-    `heard_all` says that the buckets moved so long ago that no UDP session is missing there.
-    Without `heard_all`, no bucket is forgettable in a group whose rules allow UDP sessions.
+    `sessions` has the group and the bucket of each recent UDP session, and of each connection that NAT passes on. They
+    are added to the TCP sockets in `socket_count`. `heard_all` says that the buckets moved so long ago that no UDP
+    session is missing there. Without `heard_all`, no bucket is forgettable in a group whose rules allow UDP sessions.
     """
     needed = list(socket_count.used)
     claims = [bitmap.claims for bitmap in bitmaps]
@@ -98,7 +98,9 @@ def choose_sessions(
     rules: Sequence[Rule],
     bitmaps: Sequence[Bitmaps],
 ) -> list[tuple[int, int]]:
-    """Return the sessions that a census counts: by bucket, those the filter has `noted` or the kernel has `tracked`.
+    """Return the connections without a socket that a census counts, each as (group, bucket).
+
+    `noted` are those that the filter has seen, and `tracked` those in the kernel's connection tracking.
 
     The filter notes the SYN of each connection that NAT passes on, but not its end. So `tracked` counts, except in two
     cases. For a held bucket `noted` counts, so that the node does not give the bucket up too early. For a group with
@@ -107,7 +109,7 @@ def choose_sessions(
     with_udp = {rule.group for rule in rules if rule.has_sessions}
 
     def needs_notes(group: int, bucket: int) -> bool:
-        """Return whether the filter's notes count for `bucket` of `group`: it is held, or the group
+        """Return whether the filter's sessions count for `bucket` of `group`: it has moved away, or
         has UDP sessions.
         """
         return group in with_udp or (group < len(bitmaps) and bool(bitmaps[group].held >> bucket & 1))
@@ -144,19 +146,27 @@ class OldConnections:
         self._had: tuple[list[sockets.Connection], list[ClientConnection]] | None = None
 
     def on_lease_lost(self, epoch: int) -> None:
-        """Record that this node has lost its lease in the view `epoch`."""
+        """Record that this node has lost its lease in the view `epoch`, so that `poll` may reset its connections.
+
+        Does nothing behind an external load balancer.
+        """
         if self._config.delivery is not Delivery.EXTERNAL:
             self._lost, self._had = (epoch, boot_ns()), None
 
     def on_lease_regained(self, epoch: int) -> None:
-        """Record that this node has its lease back in the view `epoch`. The next `poll` may come
-        several views later.
+        """Forget the loss of the lease, if it is back in the same view or the next one. `epoch` is the present view.
+
+        This cannot wait for the next `poll`, which may come several views later.
         """
         if (lost := self._lost) is not None and epoch <= lost[0] + 1:
             self._lost = None
 
     def poll(self, report: EngineReport) -> None:
-        """End the old connections once `report` shows that this node was left out of a view. Raises KernelError."""
+        """After a lost lease, reset the connections of that time if `report` shows that a view left this node out.
+
+        The first call after the loss lists the connections. If that call comes too late to tell old connections from
+        new ones, or the node serves again without having been left out, nothing is reset. Raises KernelError.
+        """
         if (lost := self._lost) is None or report.view is None:
             return
         epoch, lost_ns = lost
@@ -174,7 +184,9 @@ class OldConnections:
             self._lost = None
 
     def is_drain_over(self, report: EngineReport) -> bool:
-        """Return whether this node is drained and holds no bucket any more, according to `report`."""
+        """Return whether `report` shows this node drained, with its lease, and holding no bucket
+        for old connections.
+        """
         is_drained = report.view is not None and self._config.me.id in report.view.drained
         return is_drained and report.started and report.has_lease and not _holds_buckets(report)
 
@@ -199,9 +211,10 @@ class OldConnections:
         return self._reset(list(filter(is_cut, connections)), [])
 
     def stranded_groups(self, report: EngineReport) -> set[int]:
-        """Return the groups of floating VIPs that this node still holds, though their packets go to the new owner.
+        """Return the groups whose floating VIP has moved to another node while this node still holds their buckets.
 
-        Only in `directed` does that node send them on. Elsewhere it would drop them for seconds before it resets.
+        The packets of those connections now go to the new owner, which would drop them for seconds before it resets.
+        Empty unless delivery is `flood` or `multicast`: in `directed` the new owner sends them on.
         """
         config = self._config
         view = report.view
@@ -220,7 +233,9 @@ class OldConnections:
         self._reset(sockets.connections(tuple({rule.vip for rule in self._config.rules if rule.group in groups})), [])
 
     def end_all(self) -> None:
-        """Reset all client connections after this node has left the cluster. Raises KernelError.
+        """Reset all client connections after this node has left the cluster, unless it has no filter.
+
+        Raises KernelError.
 
         A client that only waits would not notice otherwise.
         """
@@ -232,7 +247,7 @@ class OldConnections:
         return sockets.connections(self._config.vips), list(conntrack.passed_on(self._config.vips))
 
     def _reset(self, connections: list[sockets.Connection], passed_on: list[ClientConnection]) -> int:
-        """Reset `connections` and `passed_on`, and return the number of sockets that were reset.
+        """Reset outside clients' sockets in `connections` and NAT entries in `passed_on`. Return how many sockets.
 
         Those of fenced modules are spared, because this node may have the only replica of their data.
         """
@@ -320,9 +335,10 @@ class SocketCensus(Controller):
         return StepResult(again_s=max(0.0, min(to_next(_QUICK_S), self._report_due_s - clock())))
 
     async def _handle_report(self, report: EngineReport) -> float:
-        """End the connections that `report` shows to be lost, and count the rest unless the last count was too costly.
+        """Reset the connections that `report` shows to be lost, and tell the engine the number of the others.
 
-        Returns the seconds until the next report is due.
+        The count is skipped if the last one was recent and costly. Returns the seconds until the engine's next report
+        is due.
         """
         clock = asyncio.get_running_loop().time
         self._note_release(report)
@@ -366,15 +382,16 @@ class SocketCensus(Controller):
         return report.at_ns - self._released_ns > _SESSION_NS
 
     def _transition_ballot(self, report: EngineReport) -> Ballot | None:
-        """Return the ballot of the view in `report` if the filter has buckets in transition under
-        our rules; else None.
+        """Return the ballot of the view in `report` if buckets are still moving to or from this node; else None.
+
+        Also None behind an external load balancer, or if the engine goes by another configuration.
         """
         if report.view is None or self._behind_balancer is not None or not self._engine.goes_by_our_config(report):
             return None
         return report.view.ballot if any(bitmap.held | bitmap.fresh for bitmap in report.bitmaps) else None
 
     async def take(self, report: EngineReport) -> Census:
-        """Count this node's connections now. `report` must be under our configuration.
+        """Count this node's connections now, in a thread. `report` must be from this farmd's configuration.
 
         Raises FarmError, OSError or RuntimeError.
         """
@@ -382,9 +399,10 @@ class SocketCensus(Controller):
             return await asyncio.to_thread(self._count_blocking, report)
 
     async def update_filter(self, config: FarmConfig, hash_key: bytes) -> None:
-        """Tell the filter which connections NAT passes on here, because `config` is in force and buckets may move.
+        """Tell the filter which connections NAT passes on here, by the rules of the new configuration `config`.
 
-        Otherwise they would stall until the next farmd has started and counted.
+        Buckets may move once `config` is in force, and these connections would stall until the next farmd has started
+        and counted. Errors are ignored.
         """
         with suppress(FarmError, OSError, RuntimeError):
             async with self._counting:
@@ -394,7 +412,10 @@ class SocketCensus(Controller):
                     await asyncio.to_thread(watch.for_config(config, hash_key).poll, None, boot_ns())
 
     async def _count_and_report(self, report: EngineReport) -> None:
-        """Count the connections, report the number to the engine, and release the held buckets that are empty."""
+        """Count the connections, report the number to the engine, and release the held buckets that are empty.
+
+        If a drain's deadline has passed, the connections that are left are reset first.
+        """
         census = await self.take(report)
         proxied = await self.count_proxied(report) if self.count_proxied else 0
         self._has_connections = census.established + proxied > 0
@@ -422,7 +443,10 @@ class SocketCensus(Controller):
             await asyncio.to_thread(self._old.end_groups, groups)
 
     async def _end_overdue(self, report: EngineReport) -> None:
-        """Reset the connections that are left after a drain's deadline, and log how many."""
+        """Reset the connections that are left after a drain's deadline, and emit an event with their number.
+
+        Does nothing if an earlier call has found none in the view of `report`.
+        """
         if report.view is None or report.view.ballot == self._swept_in:
             return
         connections = await asyncio.to_thread(sockets.connections, self._config.vips)

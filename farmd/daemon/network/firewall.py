@@ -98,8 +98,10 @@ class FirewallMonitor(Controller):
         is_probed: Callable[[NodeId], bool] = lambda _: False,
         is_link_full: Callable[[], bool] = lambda: False,
     ) -> None:
-        """Declare the route. `by_nat` returns the ports that only NAT serves here. For `is_probed`, see
-        `ServiceProbes`.
+        """Set up the tests, and declare the route `/v1/firewall`.
+
+        `by_nat` returns the ports that only NAT serves on this node. `is_probed` says whether `ServiceProbes` already
+        tests a node's ports. While `is_link_full` returns True, a silent port is not blamed on a firewall.
         """
         super().__init__(emit)
         self.routes = (ApiRoute("/v1/firewall", "Firewall", self._examine_firewall, "POST", is_command=False),)
@@ -118,7 +120,7 @@ class FirewallMonitor(Controller):
         """Ports that accept this server but refuse the previous one, each with `at_ns` of its first refusal."""
 
     async def step(self) -> StepResult:
-        """Test the next node's ports and the mirrors' ports.
+        """Test whether a firewall closes the mirrors' ports, or the service ports of the next node in the ring.
 
         A whole pause follows, because a service needs time to start between two refusals.
         """
@@ -145,8 +147,10 @@ class FirewallMonitor(Controller):
         return data
 
     async def _check_ports(self) -> None:
-        """Test the next node's ports, fetch the previous node's results about this one, and find
-        untestable NAT ports.
+        """Test the ports of the next node in the ring, and fetch the previous node's results about this node.
+
+        A newly closed port emits an event. Also records the ports that NAT serves only for the VIP, which no peer can
+        test.
         """
         ring = others_in_ring_order(self._config, await self._engine.report())
         self._heard = await self._own_closed_ports(ring[-1]) if ring else []
@@ -163,8 +167,10 @@ class FirewallMonitor(Controller):
         self._untested = [port for port, error in errors.items() if isinstance(error, ConnectionRefusedError)]
 
     async def _try_mirror(self, module: ModuleConfig) -> Finding | None:
-        """Return a finding if this node has a replica of `module`, and the mirror's port is blocked
-        on the other node.
+        """Return a finding if a firewall drops connections to the mirror port of `module` on its other node.
+
+        Returns None if this node has no replica of `module`, the other node sends no heartbeats, or this node's link is
+        full.
         """
         me, pair = self._config.me, module.pair
         peer = next((node for node in self._config.nodes if pair and {me.name, node.name} == set(pair.nodes)), None)
@@ -198,8 +204,10 @@ class FirewallMonitor(Controller):
         ]
 
     async def _try_ports(self, member: Member) -> tuple[list[int], list[_Refusal]]:
-        """Connect to the served ports of `member`. Return those that drop this node's packets, and
-        those that refuse.
+        """Connect to the served ports of `member`, and return (ports that drop the packets, ports that refuse).
+
+        A silent port is tried again after `_AGAIN_S`. Both lists are empty if `member` is no longer the next node in
+        the ring; the first is empty while this node's link is full.
         """
         report, is_probed = await self._engine.report(), self._is_probed(member.id)
         ports = served_ports(self._config, report, member, standby_only=is_probed)[:_MOST_PORTS]
@@ -232,7 +240,10 @@ async def firewall_problem(config: FarmConfig, module: ModuleConfig, member: Mem
 
 
 def others_in_ring_order(config: FarmConfig, report: EngineReport) -> Sequence[Member]:
-    """Return the other live nodes in the order of a ring that begins after this node. Each node checks the next."""
+    """Return the other live nodes, ordered by ID in a ring that begins after this node.
+
+    Each node tests the ports of the first in its list. Empty without a view, or behind an external load balancer.
+    """
     if report.view is None or not config.filters:  # An outside balancer does its own checks.
         return []
     heard = report.heard & report.view.members

@@ -74,8 +74,11 @@ class EngineSupervisor(EngineClient):
         maps_are_new: bool = False,
         before_voter_set: Callable[[str | None, str], Awaitable[bool]] | None = None,
     ) -> None:
-        """Prepare to keep the engine's process. `config` is that of `configs.current`, with the
-        interfaces filled in.
+        """Prepare to keep the engine running. `config` is that of `configs.current`, with the interfaces filled in.
+
+        `on_event` gets the engine's events. `maps_are_new` says that the filter's maps were just made anew, so that a
+        running engine needs a successor. `before_voter_set` gets the old and the new voter set before each write, and
+        delays the write by returning False.
         """
         self._configs = configs
         self._config = config
@@ -186,7 +189,10 @@ class EngineSupervisor(EngineClient):
             self._on_event(event)
 
     async def _keep_voter_set(self) -> None:
-        """Write the voter set if the engine waits for that. Meanwhile the engine serves by its present view."""
+        """Write each new voter set to disk for which the engine waits, retrying until that has succeeded.
+
+        Meanwhile the engine serves by its present view.
+        """
         async with self._disk:
             with suppress(FarmError):  # The engine is gone; the next one asks again.
                 while (text := await self.call(calls.GetUnwritten())) is not None:
@@ -220,7 +226,7 @@ class EngineSupervisor(EngineClient):
         await self.call(calls.ConfirmWritten(text))
 
     async def go_on_alone(self) -> None:
-        """Make this node the only voter: the other voters are lost.
+        """Make this node the only voter, for the case that the other voters are lost for good.
 
         In a farm of two the node may serve already, by the tiebreaker's vote or the gateway's word; its clients then
         notice nothing. Otherwise the engine is ended, and the next engine begins with the new voter set. Raises Refused
@@ -259,7 +265,10 @@ class EngineSupervisor(EngineClient):
         return self._link
 
     async def offer(self, link: Line | None = None) -> None:
-        """Offer the present farm.toml to the engine. If the engine cannot use it, it serves on with the old one."""
+        """Offer the configuration in the present farm.toml to the engine at `link`, by default the running engine.
+
+        If the engine cannot use it, an event says so, and the engine serves on with the old one.
+        """
         link = link or await self._require_link()
         try:
             await self._configs.offer().send(link.ask)
@@ -268,7 +277,12 @@ class EngineSupervisor(EngineClient):
             await self._configs.offer(newest=False).send(link.ask)
 
     def _undo_edit(self) -> None:
-        """Undo an edit of farm.toml made since farmd read the file: a new engine reads the file itself."""
+        """Restore farm.toml from the archive if it was edited, since farmd read it, so that no engine can start with
+        it.
+
+        A new engine reads the file itself. Edits that do not change the engine's fingerprint, its port or this node's
+        entry stay. Errors are ignored.
+        """
         with suppress(FarmError, OSError):
             on_disk, ours = KeyedConfig.load(self._config.path).config, self._configs.newest.config
             if (fingerprint(on_disk), on_disk.port, on_disk.me) == (fingerprint(ours), ours.port, ours.me):
@@ -332,10 +346,11 @@ class EngineSupervisor(EngineClient):
             await calls.SetVips(self._config.shared_vips, self._config.interfaces, mac, reads_ttl=True).send(link.ask)
 
     async def _renew(self, link: Line, version: str | None) -> bool:
-        """Replace the engine at `link` by a successor if its `version` is another release. Return whether that was
-        done.
+        """Replace the engine at `link` by a successor if its `version` differs from farmd's. Return True if that
+        worked.
 
-        False means that it serves on: it is of this release, or no successor took over.
+        False means that the engine serves on: it is of this release, no successor took over, or this farmd has tried
+        once already.
         """
         if version == __version__ or self._has_renewed:
             return False

@@ -28,8 +28,10 @@ class ChecksumPass(ChecksumRun):
     """One end of one pass over a connection to the peer. Call `run` once."""
 
     def __init__(self, options: Options) -> None:
-        """Set up a pass with `options`. A verify, or a pass over `options.only`, reads the disk and
-        not the page cache.
+        """Set up one node's end of a checksum comparison or copy with `options`.
+
+        A verify, or a run over `options.only`, reads the disk and not the page cache. Only a copy of the whole tree may
+        skip files that were equal last time.
         """
         only, from_disk = options.only is not None, options.from_disk
         copies_all = options.mode is PassMode.COPY and not only
@@ -51,7 +53,12 @@ class ChecksumPass(ChecksumRun):
         """The pass had more findings than `first_findings` holds."""
 
     def run(self, sock: socket.socket, *, source: bool, keys: Keys | None, peer: str) -> PassProgress:
-        """Run the pass to its end, and close `sock`. Blocks until then, or until `stop`. Raises FarmError."""
+        """Compare or copy with the other node over `sock`, close `sock`, and return the counters.
+
+        `source` says that this is the sending side. With `keys`, the connection uses TLS, and the other node's
+        certificate must have the name `peer`. The differences are left in `found`. Blocks until the end, or until
+        `stop`. Raises FarmError.
+        """
         sock.setblocking(True)
         with contextlib.ExitStack() as stack:
             stack.enter_context(sock)

@@ -79,7 +79,10 @@ class OcfCalls:
     """Calls the agents of one module on this node."""
 
     def __init__(self, config: ModuleConfig, node: str, environment: Mapping[str, str], group: str) -> None:
-        """Prepare calls for the agents of the module `config`. `ask` runs them below the control group `group`."""
+        """Prepare calls for the OCF agents of the module `config` on the node named `node`.
+
+        `ask` runs them with the variables `environment`, below the control group `group`.
+        """
         self._config, self._node, self._environment, self._group = config, node, environment, group
         self._meta: dict[str, AgentMetaData] = {}
         self._learning = asyncio.Lock()
@@ -114,7 +117,11 @@ class OcfCalls:
         return self._launch_line(agent, action, timeout_s, parameters)
 
     async def ask(self, agent: OcfAgent, action: str, *, is_probe: bool = False) -> AgentEnd:
-        """Run an `action` of `agent` that leaves no process behind, such as a monitor. Cancelling kills the agent."""
+        """Run an `action` of the OCF `agent` that leaves no process behind, such as a monitor, and return its result.
+
+        `is_probe` marks a monitor on a node where the resource should not run. A timeout is returned as a failed
+        result. Cancelling kills the agent.
+        """
         await self.load_meta_data(agent)
         line, timeout_s = self.command(agent, action, is_probe=is_probe), self.meta(agent).timeout_s(agent, action)
         try:
@@ -132,7 +139,11 @@ class OcfCalls:
         return replace(check, interval_s=meta.monitor_every_s(agent), timeout_s=timeout_s), probe
 
     def _launch_line(self, agent: OcfAgent, action: str, timeout_s: float, parameters: Mapping[str, str]) -> str:
-        """Return the shell command line that has `launch` run `action` of `agent` with these extra `parameters`."""
+        """Return the shell command line that runs `action` of the OCF `agent` through `launch`, for at most
+        `timeout_s`.
+
+        `parameters` are passed to the agent as further `OCF_RESKEY_` variables.
+        """
         variables = {f"OCF_RESKEY_{name}": value for name, value in parameters.items()}
         call = {
             "path": str(agent_path(self._config, agent)),
@@ -147,7 +158,7 @@ class OcfCalls:
     async def _run(self, line: str, name: str, timeout_s: float) -> tuple[int, bytes]:
         """Run the shell command `line` outside farmd's sandbox, and return its exit status and output.
 
-        `name` names the command's control group.
+        `name` names the command's control group. Raises TimeoutError ten seconds after `timeout_s`.
         """
         group = ControlGroup(f"{self._group}/{name}")
         argv, environment = shell.launcher(line, "", group, self._environment)

@@ -62,7 +62,10 @@ class Fitness:
         self.last_resort = self.last_resort | {group} if is_last_resort else self.last_resort - {group}
 
     def renumber(self, now_ns: int, before: Settings, config: Settings) -> None:
-        """Renumber the groups as `config` replaces `before`. Each keeps its unavailability and hold-down, by name."""
+        """Renumber the groups as `config` replaces `before`. Each keeps its unavailability and hold-down, by name.
+
+        Groups that `config` lacks are forgotten.
+        """
         places = {name: group for group, name in enumerate(config.groups)}
         numbers = {group: places[name] for group, name in enumerate(before.groups) if name in places}
         self.there = {(numbers[group], why): count for (group, why), count in self.there.items() if group in numbers}

@@ -141,7 +141,10 @@ class AddressMonitor:
             agent.core.arbiter_changed(wanted == "operator")
 
     async def _read_if_due(self) -> None:
-        """Read the register if its interval has passed or it lacked this node's generation, and pass it on if safe."""
+        """Read the register at the arbiter, if `_READ_S` has passed or the last reading lacked this node's generation.
+
+        The state machine gets the reading only if the peer uses the same arbiter, or this node is primary alone.
+        """
         agent = self._agent
         if time.monotonic() < self._read_at_s and self._read_generation == agent.core.record.generation:
             return

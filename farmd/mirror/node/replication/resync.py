@@ -94,6 +94,11 @@ class Resync:
         peer: MirrorPeer,
         pace_log_resync: Callable[[int], Awaitable[None]],
     ) -> None:
+        """Start with no resync running, and handle the reports that `peer` sends about comparisons.
+
+        `root` is a descriptor of the replica. `receiver_folder` holds the checksum engine's notes. `pace_log_resync`
+        sets the bytes per second of a resync from the activity log.
+        """
         self.config, self._keys, self._receiver_folder, self.root = config, keys, receiver_folder, root
         self._peer, self._pace_log_resync = peer, pace_log_resync
         self._answers: dict[int, asyncio.Future[PassEnded]] = {}
@@ -133,7 +138,11 @@ class Resync:
         return self.running is not None and not self.running.freezes_changes
 
     async def pace(self, rate_bytes_s: int) -> None:
-        """Limit how fast the running work sends, and in proportion how fast both nodes read; 0: no limit."""
+        """Set the current rate at which a resync or comparison sends, and in proportion reads on both nodes.
+
+        0 means no limit. Unlike `limit`, this leaves the administrator's ceiling as it is. A comparison that has frozen
+        changes is not slowed down.
+        """
         self._rate, reads = rate_bytes_s, READ_FACTOR * rate_bytes_s
         if self._checksum_pass is not None and self.may_be_throttled:
             self._checksum_pass.limit(rate_bytes_s, reads)
@@ -141,18 +150,23 @@ class Resync:
         await self._pace_log_resync(rate_bytes_s)
 
     def _on_found(self, message: messages.TargetFound) -> None:
-        """Collect differences that the target has found in a running pass. Its final answer comes after all of them."""
+        """Collect the differences that the peer has found in a running comparison. Its final answer
+        follows them all.
+        """
         if message.event.token in self._answers:
             self._findings_by_token.setdefault(message.event.token, []).extend(message.event.findings)
 
     def _on_answer(self, message: messages.TargetEnded) -> None:
-        """Wake the task that waits for the target's final answer to a pass or resync."""
+        """Wake the task, if any, that waits for the peer's final answer to a checksum comparison or resync."""
         waiting = self._answers.get(message.event.token)
         if waiting is not None and not waiting.done():
             waiting.set_result(message.event)
 
     def progress(self) -> PassProgress | None:
-        """Return the counters of the running pass, or None. Prefers the target's, which knows best what is left."""
+        """Return the counters of the running checksum comparison, or None if none runs.
+
+        The peer's counters are preferred, because the receiving side knows best what is left.
+        """
         if self._checksum_pass is None:
             return None
         local = self._checksum_pass.progress()
@@ -161,7 +175,7 @@ class Resync:
         )
 
     def _on_progress(self, message: messages.TargetCounted) -> None:
-        """Store the counters that the target reports for the running pass."""
+        """Store the counters that the peer reports for the running checksum comparison. Others are ignored."""
         if message.event.token in self._answers and self._checksum_pass is not None:
             self._target_progress = PassProgress.read(message.event.progress)
 
@@ -171,8 +185,11 @@ class Resync:
             path.unlink()
 
     async def run(self, primary: PrimarySide, epoch: int) -> None:
-        """Make the peer's replica equal, by the activity log or else by comparing everything. Then attach the
-        stream."""
+        """Make the peer's replica equal to this node's, then start the replication stream under `epoch`.
+
+        Uses the activity log if that suffices, and otherwise compares all files. Raises FarmError; failures on a full
+        disk are counted in `failures_for_room`.
+        """
         try:
             await self._make_equal(primary, epoch)
         except FarmError as error:
@@ -186,8 +203,9 @@ class Resync:
         self.failures_for_room, self._pause_s = 0, _FIRST_PAUSE_S
 
     def next_pause_s(self, error: Exception) -> float:
-        """Return the seconds to wait after a resync has failed with `error`. Each failure of the peer doubles the
-        pause.
+        """Return the seconds to wait after a resync has failed with `error`, and double the pause for the next time.
+
+        The longer pause, of at most 30 s, applies only if `error` is the peer's failure.
 
         A bad disk there may last for days, and each try writes an event on both nodes and may freeze changes.
         """
@@ -196,7 +214,10 @@ class Resync:
         return pause_s
 
     async def _make_equal(self, primary: PrimarySide, epoch: int) -> None:
-        """Resync the peer from the activity log, falling back to a full comparison if the log does not suffice."""
+        """Resync the peer from the activity log, or by a full comparison if the log does not suffice.
+
+        Afterwards the replication stream runs under `epoch`.
+        """
         self._rate = self.ceiling_bytes_s
         self.last_verify.remind_peer()  # A resync from the log does not fix what a verify has found.
         if not await primary.must_compare_everything():
@@ -214,7 +235,10 @@ class Resync:
         await self._resync_by_comparing(primary, epoch)
 
     async def _resync_from_log(self, primary: PrimarySide, epoch: int) -> None:
-        """Send the peer only what the activity logs name, then attach the stream of changes."""
+        """Send the peer only the changes that the activity logs list, then start the replication stream under `epoch`.
+
+        The result is stored in `last`. Raises MustCompareAll if the logs do not suffice.
+        """
         self.running = RunningWork("resync from the log")
         try:
             expected_bytes = (await primary.stats()).get("dirty_bytes", 0)
@@ -232,7 +256,11 @@ class Resync:
             self.running = None
 
     async def _resync_by_comparing(self, primary: PrimarySide, epoch: int) -> None:
-        """Resync by comparing all files in several passes. The last pass freezes changes, and attaches the stream."""
+        """Resync the peer by comparing and copying all files repeatedly, the last time with changes frozen.
+
+        Then start the replication stream under `epoch`, clear the last verify's differences, and store the result in
+        `last`.
+        """
         self.running = work = RunningWork("resync")
         try:
             await asyncio.sleep(self._next_try_s - time.monotonic())
@@ -254,9 +282,10 @@ class Resync:
             self.running = None
 
     async def _last_pass(self, primary: PrimarySide, work: RunningWork, epoch: int) -> None:
-        """Copy the remaining differences while changes are frozen, then attach the stream.
+        """Copy the remaining differences while the caller has frozen changes, then start replicating under `epoch`.
 
-        Raises FarmError if the pass times out, or if a name could not be read or compared.
+        The counters are added to `work`. Raises FarmError if a name could not be read or compared, or if the copying
+        times out; the next try then gets more time.
         """
         try:
             async with asyncio.timeout(self._last_pass_s):
@@ -290,7 +319,10 @@ class Resync:
         await self.attach_stream(primary, epoch)
 
     async def attach_stream(self, primary: PrimarySide, epoch: int, *, anew: bool = False) -> None:
-        """Send the peer every change from now on. `anew`: end the current stream first."""
+        """Open a new replication stream under `epoch`, which sends the peer every change from now on.
+
+        With `anew`, end the current stream first.
+        """
         token = _token()
         # Send the new token first, so that the peer does not treat the end of the old stream as a failure.
         self._peer.send_message(messages.ExpectStream(token, epoch).encode())
@@ -302,8 +334,10 @@ class Resync:
     async def _copying_pass(
         self, work: RunningWork, rate: int, settled_ns: int = 0
     ) -> tuple[dict[str, int], list[Difference]]:
-        """Run one pass that copies differences at `rate` bytes a second (0: no limit), and add its
-        counters to `work`.
+        """Compare all files once, and copy the differences to the peer. Return the counters and the differences.
+
+        `rate` is in bytes a second; 0: no limit. The counters are also added to `work`. All writes that began before
+        the time `settled_ns` must have ended.
         """
         counters, findings = await self.run_pass(PassMode.COPY, Reads.QUICK, rate=rate, settled_ns=settled_ns)
         work.passes += 1
@@ -315,7 +349,13 @@ class Resync:
     async def run_pass(
         self, mode: PassMode, reads: Reads, *, rate: int = 0, only: tuple[bytes, ...] | None = None, settled_ns: int = 0
     ) -> tuple[dict[str, int], list[Difference]]:
-        """Let the checksum engine compare all names, or those in `only`. Returns the target's counters and findings."""
+        """Run the checksum engine once over both replicas, and return the peer's counters and the differences found.
+
+        `mode` says whether to copy or only compare, and `reads` whether to read all contents. `only` restricts the run
+        to those paths, and `rate` limits the bytes sent per second (0: no limit). All writes that began before the time
+        `settled_ns` must have ended. Raises FarmError, which is TooManyFindings if a verify finds more than its report
+        holds.
+        """
         token = _token()
         for names in in_parts(only or (), lambda path: path):
             self._peer.send_message(messages.PassPaths(token, names).encode())
@@ -387,7 +427,10 @@ def _peer_error(cause: str) -> FarmError:
 
 @asynccontextmanager
 async def changes_frozen(primary: PrimarySide) -> AsyncIterator[None]:
-    """Freeze changes inside this context. They are thawed even after an error or a cancellation."""
+    """Make applications' writes on `primary` wait during the `async with` block.
+
+    They resume afterwards, even after an error or a cancellation.
+    """
     try:
         await primary.freeze()
         yield
