@@ -8,7 +8,7 @@ import pytest
 
 from farmd.lab.plan import VIP
 from tests.servers import database
-from tests.support.reference_site import failed, site_servers, site_with_database
+from tests.support.reference_site import cloned_site_with_database, failed, site_servers
 
 pytestmark = pytest.mark.lab
 
@@ -19,7 +19,7 @@ WEBHOOK = "https://chat.example.com/hooks/a-secret-token"
 @pytest.fixture(scope="module")
 def exported(tmp_path_factory):
     """The folder of a cluster that was set up by the README's commands."""
-    with site_with_database() as site:
+    with cloned_site_with_database() as site:
         site.run("node1", f"""printf '[notify]\\nwebhooks = ["{WEBHOOK}"]\\n' >>/etc/farmd/farm.toml; farmctl apply""")
         site.run("node3", f"farmctl status --wait; farmctl cluster export {FOLDER}")
         assert not apply(site, node="node3")["changed"]

@@ -8,7 +8,7 @@ import pytest
 
 from farmd.model.cluster.nodes import Power
 from tests.servers import database
-from tests.support.reference_site import site_with_database
+from tests.support.reference_site import cloned_site_with_database
 
 pytestmark = pytest.mark.lab
 
@@ -17,7 +17,7 @@ FILES = "/etc/farmd/farm.toml /etc/farmd/modules/*/module.toml"
 
 @pytest.fixture(scope="module")
 def site():
-    with site_with_database() as site:
+    with cloned_site_with_database() as site:
         yield site
 
 

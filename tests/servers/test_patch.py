@@ -8,7 +8,7 @@ import pytest
 from farmd.lab import visits
 from farmd.model.cluster.nodes import Power
 from tests.servers import database
-from tests.support.reference_site import failed, site_with_database
+from tests.support.reference_site import cloned_site_with_database, failed
 
 pytestmark = pytest.mark.lab
 
@@ -19,7 +19,7 @@ UPGRADE = "systemctl restart nginx shop farmd && echo patched >>/var/log/patched
 
 @pytest.fixture(scope="module")
 def site():
-    with site_with_database() as site:
+    with cloned_site_with_database() as site:
         yield site
 
 

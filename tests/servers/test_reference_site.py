@@ -18,10 +18,11 @@ from farmd.lab.visits import PlannedVisit, RequestKind
 from tests.support import proxied_site
 from tests.support.reference_site import (
     assert_chromium_leaves_a_failing_node,
+    cloned_site,
     edit_module,
     failed,
+    form_site,
     share_changes,
-    site_servers,
 )
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
@@ -35,12 +36,13 @@ def is_proxied(request):
     return request.param == "proxied"
 
 
+def form_proxied_site(lab, package):
+    proxied_site.put_proxy_before(form_site(lab, package))
+
+
 @pytest.fixture(scope="module")
 def shared_site(is_proxied):
-    with site_servers(proxied_site.PACKAGES if is_proxied else ()) as site:
-        site.form()
-        if is_proxied:
-            proxied_site.put_proxy_before(site)
+    with cloned_site(form_proxied_site, proxied_site.PACKAGES) if is_proxied else cloned_site() as site:
         yield site
 
 

@@ -13,7 +13,7 @@ from farmd.findings.catalogue.access_logs import ACCESS_LOG_SILENT
 from farmd.lab import visits
 from farmd.lab.plan import SITE_NAME
 from farmd.lab.site import ADD_MODULE, CODE, SITE_LOG, UNIT, release_files
-from tests.support.reference_site import reference_site
+from tests.support.reference_site import cloned_site
 
 pytestmark = pytest.mark.lab
 
@@ -25,7 +25,7 @@ BLOG = "server { listen 80; server_name blog.test; root /srv/blog; }"
 
 @pytest.fixture(scope="module")
 def site():
-    with reference_site() as site:
+    with cloned_site() as site:
         yield site
 
 

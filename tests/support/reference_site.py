@@ -24,20 +24,45 @@ GOOD_PAGES = 12
 
 
 @contextmanager
+def _servers(packages: tuple[str, ...], debian: int = DEFAULT_DEBIAN) -> Iterator[Servers]:
+    lab = Servers(LabPlan(name=lab_name(), servers=True, packages=packages, debian=(debian,)))
+    try:
+        yield lab
+    finally:
+        lab.down()
+
+
+def _install(lab: Servers, package: Path) -> ReferenceSite:
+    install_on_all(lab, package)
+    site = ReferenceSite(lab)
+    site.install()
+    return site
+
+
+def form_site(lab: Servers, package: Path) -> ReferenceSite:
+    """Make booted servers the site, as the README's commands leave it."""
+    site = _install(lab, package)
+    site.form()
+    return site
+
+
+def _form_with_database(lab: Servers, package: Path) -> ReferenceSite:
+    site = _install(lab, package)
+    site.run(site.nodes[-1], "systemctl disable --now postgresql")
+    site.form()
+    database.add_database(lab)
+    site.wait_healthy()
+    return site
+
+
+@contextmanager
 def site_servers(
     packages: tuple[str, ...] = (), debian: int = DEFAULT_DEBIAN, package: Path | None = None
 ) -> Iterator[ReferenceSite]:
     """Three servers that run the site and have `package`, or the newest. `form` makes them a farm."""
-    package = package or newest_package()
-    lab = Servers(LabPlan(name=lab_name(), servers=True, packages=packages, debian=(debian,)))
-    try:
+    with _servers(packages, debian) as lab:
         lab.up()
-        install_on_all(lab, package)
-        site = ReferenceSite(lab)
-        site.install()
-        yield site
-    finally:
-        lab.down()
+        yield _install(lab, package or newest_package())
 
 
 @contextmanager
@@ -49,12 +74,30 @@ def reference_site() -> Iterator[ReferenceSite]:
 
 
 @contextmanager
-def site_with_database(package: Path | None = None) -> Iterator[ReferenceSite]:
-    """The same, and PostgreSQL as the module `db`: node1 is its primary, node2 its standby."""
-    with site_servers(database.PACKAGES, package=package) as site:
-        site.run(site.nodes[-1], "systemctl disable --now postgresql")
-        site.form()
-        database.add_database(site.lab)
+def site_with_database(package: Path) -> Iterator[ReferenceSite]:
+    """The same with `package`, and PostgreSQL as the module `db`: node1 is its primary, node2 its standby."""
+    with _servers(database.PACKAGES) as lab:
+        lab.up()
+        yield _form_with_database(lab, package)
+
+
+@contextmanager
+def cloned_site(form=form_site, packages: tuple[str, ...] = ()) -> Iterator[ReferenceSite]:
+    """The site that `form(lab, package)` leaves, after a restart. Only the first test that asks for it forms it."""
+    with _servers(packages) as lab:
+        lab.up_as_clone(form, newest_package())
+        site = ReferenceSite(lab)
+        site.wait_healthy()
+        yield site
+
+
+@contextmanager
+def cloned_site_with_database() -> Iterator[ReferenceSite]:
+    """A clone of `site_with_database`, with the newest package."""
+    with cloned_site(_form_with_database, database.PACKAGES) as site:
+        if database.primary(site.lab) != "node1":
+            site.run("node2", "farmctl switchover db")
+        database.in_order(site.lab, "node1")
         site.wait_healthy()
         yield site
 
