@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from ipaddress import ip_address
 from pathlib import Path
 
@@ -33,13 +33,18 @@ TEMPLATE = "proxy"
 _REDIRECT = "http-request redirect scheme https code 301 unless { req.hdr(x-forwarded-proto) https }"
 
 
-def plan(wanted: ReadyOptions, config: FarmConfig) -> PlanData:
-    """Plan the module.toml of a proxy, which has port 443 if there is a certificate. Raises BadRequest."""
+def plan(wanted: ReadyOptions, config: FarmConfig, failing: Collection[str] = ()) -> PlanData:
+    """Plan the module.toml of a proxy, which has port 443 if there is a certificate. Raises BadRequest.
+
+    `failing` are the modules that do not serve on this node now. Their ports may be closed for a restart.
+    """
     target = re.fullmatch(r"([\w-]+):([1-9][0-9]{0,4})", wanted.to, re.ASCII)
     if target is None:
         raise PROXY_TARGET_INVALID.error(module=TEMPLATE, to=wanted.to and repr(wanted.to[:60]))
     application, port = target[1], int(target[2])
-    if _listener(config.me.addresses[0], port) is None:
+    is_silent = _listener(config.me.addresses[0], port) is None
+    # A web server that has given up its public ports for the proxy fails its checks, and farmd restarts it.
+    if is_silent and application not in failing:
         raise PROXY_TARGET_SILENT.error(port=port, address=config.me.addresses[0], me=config.me.name)
     certificates = [folder.name for folder in files.certbot_certificates()]
     ports = wanted.ports or (("80/tcp", "443/tcp") if certificates else ("80/tcp",))
@@ -55,6 +60,11 @@ def plan(wanted: ReadyOptions, config: FarmConfig) -> PlanData:
         "That port is not served at the VIP",
         _affinity_note(config, application),
     ]
+    if is_silent:
+        notes.append(
+            f"{application} is down or restarting on {config.me.name}, so farmd cannot tell whether port {port} is "
+            "right. The application must listen there on all addresses"
+        )
     if not set(numbers).intersection(HTTPS_PORTS):
         notes.append("for HTTPS, run `farmctl cluster certbot -d NAME`, and then this command again")
     elif certificates:

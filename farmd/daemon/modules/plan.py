@@ -75,14 +75,17 @@ class OtherData:
     """Why those data may be the better ones, so that a person must agree that they are set aside; or ""."""
 
 
-async def plan(name: str, wanted: ReadyOptions, config: FarmConfig, nodes: ClusterNodes) -> PlanData:
+async def plan(
+    name: str, wanted: ReadyOptions, config: FarmConfig, nodes: ClusterNodes, failing: Collection[str] = ()
+) -> PlanData:
     """Plan a module from the template `name` with the options `wanted`, and return its module.toml with notes.
 
-    Nothing is added yet. The other `nodes` are asked for their release, and the standby for its data. Raises as
-    `catalogue.plan` does, and Refused if the mirror could not start.
+    Nothing is added yet. The other `nodes` are asked for their release, and the standby for its data. `failing` are
+    the modules that do not serve on this node now. Raises as `catalogue.plan` does, and Refused if the mirror could not
+    start.
     """
     if name == proxy_plan.TEMPLATE:
-        return await asyncio.to_thread(proxy_plan.plan, wanted, config)
+        return await asyncio.to_thread(proxy_plan.plan, wanted, config, failing)
     if wanted.to:
         raise TARGET_WITHOUT_PROXY.error(module=name)
     if wanted.other:

@@ -112,7 +112,8 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
         except ValueError:
             raise NOT_A_VIP.error(vip=repr(vip)) from None
         wanted = ReadyOptions(vip, service, _parse_ports(ports), with_, _lines(directories), image, to)
-        return await module_plan.plan(module, wanted, config, nodes)
+        failing = [name for name, supervisor in host.supervisors.items() if not supervisor.serving]
+        return await module_plan.plan(module, wanted, config, nodes, failing)
 
     async def plan_change(
         module: str,

@@ -373,8 +373,8 @@ class NodeProxies(Controller):
     async def busy_limit_s(self, group: int, heard: Collection[NodeId]) -> float:
         """Return the proxies' timeout in seconds if one waits for this node's application in `group`; else 0.
 
-                The proxies of the nodes `heard` are asked. A node that gives no answer may have such requests.
- Also returns 0 if a service on this node is stalled.
+                       The proxies of the nodes `heard` are asked. A node that gives no answer may have such requests.
+        Also returns 0 if a service on this node is stalled.
         """
         proxies = {name: proxy for name, proxy in self._proxies.items() if proxy.group == group}
         if not proxies or (await self._stalls())["groups"]:

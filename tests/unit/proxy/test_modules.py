@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.base.errors import ConfigError
+from farmd.base.errors import BadRequest, ConfigError
 from farmd.config.farm import reader
 from farmd.config.module.extend import extended
 from farmd.config.module.reader import parse_module
@@ -110,6 +110,17 @@ def test_it_is_written_as_it_is_read():
     settings += '\nno_retry = ["/reports/"]\ncertificates = ["/a.pem", { certificate = "/b.crt", key = "/keys/b" }]'
     read = module("proxy", PROXY.replace("SETTINGS", settings))
     assert module("proxy", render_module(read)) == read
+
+
+def test_a_closed_port_is_refused_unless_the_application_is_being_restarted(monkeypatch):
+    monkeypatch.setattr(plan, "_listener", lambda *_: None)
+    wanted = ReadyOptions("192.0.2.100", to="shop:8000")
+    with pytest.raises(BadRequest, match="nothing listens on port 8000"):
+        plan.plan(wanted, farms.config(), failing=["blog"])
+
+    notes = plan.plan(wanted, farms.config(), failing=["shop"])["notes"]
+
+    assert any("cannot tell whether port 8000 is right" in note for note in notes)
 
 
 def test_adding_it_again_with_a_certificate_adds_https_and_the_redirect(monkeypatch):
