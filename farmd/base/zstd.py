@@ -40,7 +40,7 @@ class ZstdReader(io.RawIOBase):
         self._is_in_frame = False
 
     def readable(self) -> bool:
-        """Return True."""
+        """Return True, so that buffered readers accept this stream."""
         return True
 
     def readinto(self, buffer: WriteableBuffer) -> int:

@@ -35,7 +35,10 @@ def undrain_node(cluster: Clients, node: str, *, alone: bool = False) -> Steps[N
 
 
 def warn_of_old_replicas(client: Client, node: str) -> Steps[bool]:
-    """Yield a warning for each mirror module that may lose writes if `node` goes on alone. Return whether any may."""
+    """Yield a warning for each mirror module that may lose writes if `node` goes on alone. Return whether any may.
+
+    Returns False without a warning if `client` is connected to another node than `node`.
+    """
     answer = client.status()
     if answer.node != node:
         return False  # farmd refuses the command: only that node itself takes it.

@@ -69,7 +69,7 @@ class RenewingStore:
     def swap(self, name: str, old: StoredValue, new: bytes) -> StoredValue | None:
         """Write `new` to the register `name` if it still holds `old`, and return it with its tag; otherwise None.
 
-        Retries with renewed credentials after a failure.
+        After a PeerError, retries once if the file of credentials has changed.
         """
         return self._ask(lambda: self._store.swap(name, old, new))
 

@@ -215,6 +215,7 @@ def _hear_by_voters(state: State, now_ns: int, spared: frozenset[NodeId]) -> Non
 def _update_astray(state: State, now_ns: int) -> frozenset[NodeId]:
     """Choose, store and return the peers that get heartbeats in broadcast frames from now on.
 
+    These are the peers that ordinary frames may not reach, up to a limit; those that were heard last come first.
     Such frames save leases, so two nodes that do not vote need none between them.
     """
     voters = state.voters

@@ -301,7 +301,10 @@ class _UserconfigReader:
         )
 
     def _target(self, element: SafeElement, kind: CheckKind, to: SafeElement) -> str:
-        """Return what the check `element` tests: a script, a module's name, or the address and port in its `<to>`."""
+        """Return what the check `element` tests: a script, a module's name, or the address in its `<to>`.
+
+        For a TCP check, the address has the port.
+        """
         if kind is CheckKind.SCRIPT:
             return element.attributes.get("exec", "")
         if kind is CheckKind.MODULE:

@@ -212,6 +212,7 @@ def _applies_no_untested_port(change: Proposal) -> None:
     """Refuse to apply a change that restarts the engines together with a heartbeat port they have not tested.
 
     A new port is allowed if the change has a timed undo, but not while an earlier port change still waits.
+    A cluster of one node needs no undo.
     """
     before = change.before
     if needing_new_engine(before, change.after):

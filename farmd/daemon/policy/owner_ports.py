@@ -98,8 +98,9 @@ class OwnerPorts:
     def ended(self, passed_elsewhere: Collection[int]) -> dict[int, list[int]]:
         """Return, by group, the port numbers of a floating VIP's service that has ended on this node.
 
-        A port belongs to the service once it has answered here and its subject was in `passed_elsewhere`, the subjects
-        that pass on other nodes. The service has ended when none of these ports has a listener here.
+        `passed_elsewhere` are the ports that answer probes on other nodes, each as the number from `port_subject`.
+        A port belongs to the service once it has answered both here and there. The service has ended when none of
+        these ports has a listener here.
         """
         opened = (port for port in self._listening if port_subject(port) in self._opened)
         self._common.update(port for port in opened if port_subject(port) in passed_elsewhere)

@@ -66,7 +66,10 @@ class OwnWeights(Controller):
         eligibility.subscribe(self.wake)
 
     def limit(self, group: int, name: str, limit: WeightLimit | None) -> None:
-        """Set the limit called `name` on this node's weight in `group`. None or 100 % lifts it."""
+        """Set the limit called `name` on this node's weight in `group`. None or 100 % lifts it.
+
+        Does nothing for a group whose clients the nodes do not share.
+        """
         limits = self._limits.get(group, {})
         before = limits.pop(name, None)
         if limit is not None and limit.percent < 100:
