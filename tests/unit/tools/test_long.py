@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.long import durations
-from tests.long.running import LABS_AT_ONCE, SILENCE_LIMIT_S, Job, Outcome, Running, next_job
+from tests.long.running import SILENCE_LIMIT_S, Job, Outcome, Running, next_job
 
 ROOT = Path(__file__).parents[3]
 MATRIX = """
@@ -84,11 +84,9 @@ def test_successive_seeds_go_through_a_matrix(tmp_path):
 
 
 def test_files_that_need_over_an_hour_take_turns_and_their_own_matrices_miss_no_case(tmp_path):
-    tests_in_an_hour = durations.PART_S * LABS_AT_ONCE // durations.OTHER_TEST_S
-    text = f"""
+    (tmp_path / "conftest.py").write_text("from tests.long import durations\ndurations.OTHER_TEST_S = 5000")
+    text = """
 import pytest
-@pytest.mark.parametrize("number", range({tests_in_an_hour - 1}))
-def test_many(number): pass
 @pytest.mark.rotates(1)
 @pytest.mark.parametrize("fault", [1, 2])
 def test_matrix(fault): print(__name__, fault, file=open("ran", "a"))
