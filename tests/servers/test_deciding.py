@@ -194,8 +194,8 @@ def test_without_a_tiebreaker_the_secondary_says_what_a_person_must_decide(
     node = choose(lab, "none")
     with counting(lab, tmp_path) as told, harm(lab, node):
         why = f"{node} does not answer, and without a tiebreaker nobody knows whether it serves"
-        step = "Make sure that it is switched off, then take over: run `farmctl node promote db`"
-        wait_said(lab, other(node), why, step)
+        step = "make sure that it is switched off, then run `farmctl recover`"
+        wait_said(lab, other(node), why, "written alone is lost", step)
         stays_out(lab, other(node))
         if harm is without_power:
             must(lab, other(node), "farmctl", "module", "prim", "db")

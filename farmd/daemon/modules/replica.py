@@ -42,7 +42,12 @@ def without_register(peer: str, mirror: MirrorConfig) -> WaitReason | None:
     if mirror.arbiter != "operator":
         return None
     why = f"{peer} does not answer, and without a tiebreaker nobody knows whether it serves"
-    return WaitReason(why, f"Make sure that it is switched off, then take over: run {promote_command(mirror.name)}")
+    # Not `node promote`, which asks nothing: this replica cannot know that it lacks what the peer wrote alone.
+    step = (
+        f"Start {peer} if you can: otherwise all that it may have written alone is lost. "
+        "To take over, make sure that it is switched off, then run `farmctl recover`"
+    )
+    return WaitReason(why, step)
 
 
 def beside_serving_peer(replica: ReplicaSeen, peer: str, mirror: MirrorConfig) -> ReplicaSeen:
