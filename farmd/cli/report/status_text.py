@@ -63,7 +63,7 @@ class StatusText:
         return self.verbose or self.name is not None
 
     def _is_wanted(self, *names: str) -> bool:
-        """Return whether to show a row about `names`: the user asked for no particular name, or for one of these."""
+        """Return whether to show a row about `names`: True if the user named nothing, or a name in `names`."""
         return self.name is None or self.name in names
 
     def _age(self, at: str | None) -> str:

@@ -184,7 +184,7 @@ def use_config(state: State, now_ns: int, config: Settings | None) -> None:
 def start_view(state: State, now_ns: int, start: Start) -> None:
     """Handle START for the adopted view: write the routes, emit its events, and open this node's share (rule 6).
 
-    Ignores a `start` for another view, or for one that has started already. May also announce the VIPs.
+    Ignores `start` if it is for another view, or if the view has started already. May also announce the VIPs.
     """
     if start.ballot != state.view.ballot or state.started or len(start.contested) != len(state.view.owners):
         return

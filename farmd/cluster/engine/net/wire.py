@@ -227,8 +227,8 @@ class Channel:
     def seal(self, message: ClusterMessage, *, is_routine: bool = False) -> list[bytes]:
         """Encrypt `message` as one or more datagrams, which may go to any number of peers over any networks.
 
-        `is_routine` marks it as one for which the receiver need not wake, unless it is so long that it is split into
-        pieces.
+        `is_routine` tells the receiver that it need not wake up for the message. A message that is so long that it is
+        split into pieces is never marked as routine.
         """
         body = encode(message)
         if len(body) <= PIECE_BYTES:
