@@ -8,7 +8,7 @@ from contextlib import suppress
 from functools import lru_cache, reduce
 from operator import getitem
 from pathlib import Path as FilePath
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar, cast, get_origin
 
 from pydantic import ValidationError as PydanticError
 from pydantic_core import ErrorDetails
@@ -143,25 +143,28 @@ def _reworded_error(detail: ErrorDetails, data: dict[str, Any], shape: type[Tabl
     path: Path = tuple(detail["loc"])
     key, context = path[-1], detail.get("ctx", {})
     named = next(step for step in reversed(path) if isinstance(step, str))
-    where = _table_label(path, data)
+    where = _table_label(path, data, shape)
     if detail["type"] == "extra_forbidden":
         return _unknown_key(path, where, shape)
     if detail["type"] == "missing":
         if len(path) == 1 and key not in tables_of(shape):
             return ValidationError((), f"there is no {key}", f"Add {key} = ... above the first table.")
         if len(path) == 1:
-            header = f"[{key}]" if key == "farm" else f"[[{key}]]"
+            header = f"[[{key}]]" if _is_array(str(key), shape) else f"[{key}]"
             return ValidationError(
                 (), f"there is no {header} table", f"Add {header} with {_required_keys_text(str(key), shape)}."
             )
         return ValidationError(path, f"{where} has no {key}", f"Add {key} = ... to it.", EntryPart.KEY)
     if detail["type"] == "farm":
-        place = f" in {where}" if len(path) > 1 else ""
+        place = f" in {where}" if where else ""
         return ValidationError(path, f'"{named}"{place} {context["what"]}', str(context["next_step"]))
-    subject = f'"{named}" in {where}' if len(path) > 1 and where != named else f'"{named}"'
+    subject = f'"{named}" in {where}' if where else f'"{named}"'
     if expected := _EXPECTED.get(detail["type"]):
+        if len(path) == 2 and path[0] in tables_of(shape) and detail["type"] == "model_type" and named != path[0]:
+            step = f"Write [{path[0]}.NAME] above it, with a name of your choice."
+            return ValidationError(path, f"[{path[0]}] has no name", step, EntryPart.KEY)
         if named in tables_of(shape) and len(path) <= 2:
-            return _not_a_table(path, named, detail["input"])
+            return _not_a_table(path, named, detail["input"], shape)
         step = _HOW.get(detail["type"], f"Write {expected}.")
         return ValidationError(path, f"{subject} is {shown(detail['input'])}, not {expected}", step)
     given = detail["input"]
@@ -172,15 +175,23 @@ def _reworded_error(detail: ErrorDetails, data: dict[str, Any], shape: type[Tabl
     return ValidationError(path, f"{subject} {value}", f"{detail['msg']}.")
 
 
-def _not_a_table(path: Path, table: str, value: object) -> ValidationError:
-    """Return the error for a `value` at `path` that should be the table, or the array of tables, named `table`."""
-    if table in ("farm", "node", "metrics", "health", "notify", "client_limits"):
+def _not_a_table(path: Path, table: str, value: object, shape: type[Table]) -> ValidationError:
+    """Return the error for a `value` at `path` that should be the table, or the tables, named `table` in `shape`."""
+    if get_origin(shape.model_fields[table].annotation) is dict:
+        step = f"Write [{table}.NAME] on a line, once for each."
+        return ValidationError(path, f'"{table}" is {shown(value)}, not tables with names', step)
+    if not _is_array(table, shape):
         return ValidationError(path, f'"{table}" is {shown(value)}, not a table', f"Write [{table}] on a line, once.")
     if isinstance(value, dict):
         return ValidationError(path, f'"{table}" is a single table', f"Write [[{table}]] on a line, once for each.")
     return ValidationError(
         path, f'"{table}" is {shown(value)}, not tables', f"Write [[{table}]] on a line, once for each."
     )
+
+
+def _is_array(table: str, shape: type[Table]) -> bool:
+    """Return whether `table` may come several times in the schema `shape`, as `[[table]]`."""
+    return get_origin(shape.model_fields[table].annotation) is list
 
 
 def _required_keys_text(table: str, shape: type[Table]) -> str:
@@ -206,11 +217,17 @@ def _unknown_key(path: Path, where: str, shape: type[Table]) -> ValidationError:
     return ValidationError(path, f'unknown key "{key}" in {where}', suggestion(key, known, choices), EntryPart.KEY)
 
 
-def _table_label(path: Path, data: dict[str, Any]) -> str:
-    """Return the name by which a message calls the table that `path` leads into: `[farm]`, or `[[rule]] "web"`."""
+def _table_label(path: Path, data: dict[str, Any], shape: type[Table]) -> str:
+    """Return the name by which a message calls the table that `path` leads into; "" for the top of the file.
+
+    Such names are `[farm]`, `[worker.mail]` and `[[rule]] "web"`.
+    """
     table = str(path[0])
-    if len(path) < 2 or not isinstance(path[1], int):
-        return f"[{table}]"
+    if len(path) < 2 or (isinstance(path[1], int) and table not in tables_of(shape)):
+        return ""
+    if not isinstance(path[1], int):
+        has_names = table in tables_of(shape) and get_origin(shape.model_fields[table].annotation) is dict
+        return f"[{table}.{path[1][:60]}]" if has_names and len(path) > 2 else f"[{table}]"
     entry = data[table][path[1]]
     name = (entry.get("name") or entry.get("address")) if isinstance(entry, dict) else None
     return f'[[{table}]] "{name}"' if isinstance(name, str) else f"[[{table}]] number {path[1] + 1}"

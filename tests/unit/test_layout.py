@@ -28,6 +28,7 @@ _DAEMON = COMMON | {
     *("stories", "cluster.protocol", "cluster.engine", "channel", "trees", "mirror.datapath", "sync", "balancing"),
     "blocking",
     "proxy",
+    "apps",
     "mirror.connection",  # For the calls to an agent.
 }
 _RUNTIME = _DAEMON | {"daemon.policy", "daemon.runtime"}
@@ -59,10 +60,11 @@ MAY_IMPORT: dict[str, set[str]] = {
     "mirror.node": _MIRROR
     | {"mirror.connection", "mirror.datapath", "mirror.activitylog", "mirror.resync", "registers", "sandbox"},
     "sandbox": COMMON | {"host", "checks", "mirror.connection", "mirror.datapath"},
-    "sync": COMMON | {"channel", "client", "trees", "host", "operations"},
+    "apps": COMMON | {"host"},
+    "sync": COMMON | {"channel", "client", "trees", "host", "operations", "apps"},
     "checks": COMMON | {"host"},
     "modules": COMMON | {"host", "checks"},
-    "proxy": COMMON | {"host", "checks", "balancing"},
+    "proxy": COMMON | {"host", "checks", "balancing", "apps"},
     "mirrord": {"registers"},  # An alias for release a8d736c1.
     "access": COMMON,
     "stories": COMMON,
@@ -72,7 +74,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "joining": COMMON | {"client", "host", "revisions"},
     "install": COMMON | {"host"},
     "install.dpkg_hook": COMMON | {"client", "host", "modules", "mirror.datapath"},
-    "operations": COMMON | {"client", "install", "joining", "revisions"},
+    "operations": COMMON | {"client", "install", "joining", "revisions", "apps"},
     "console": COMMON | {"client", "install", "joining"},
     "web": COMMON | {"client", "joining", "revisions", "console"},
     "daemon.policy": _DAEMON,
@@ -91,7 +93,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "trace": COMMON | {"client", "host", "filter"},
     "cli": COMMON
     | {"access", "revisions", "joining", "client", "lab", "doctor", "channel", "mirror.datapath"}
-    | {"host", "install", "operations", "console"},
+    | {"host", "install", "operations", "console", "apps"},
 }
 """Which packages a package may import besides itself. `client` is the module that speaks the daemon's API."""
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 from pydantic import Field, PlainValidator, create_model
 
+from farmd.config.app.value_types import AppName
 from farmd.config.farm.schema import (
     FilePath,
     LimitsTable,
@@ -61,6 +62,7 @@ from farmd.config.module.values import (
     MODULE_ACKS,
     PROXY_TIMEOUT_S,
     AllFail,
+    ApplicationMark,
     BackupSettings,
     Balance,
     BootPolicy,
@@ -329,6 +331,17 @@ class ProxyTable(Table):
         return ProxySettings(**read_attributes(self, ProxySettings, module=self.to[0], port=self.to[1]))
 
 
+class ApplicationTable(Table):
+    """`[application]`: farmd has made the module from a `farm-app.toml`."""
+
+    name: AppName
+    """The application. Each node keeps a user, a folder and units for it."""
+
+    def value(self) -> ApplicationMark:
+        """Return the table as a frozen value."""
+        return ApplicationMark(**read_attributes(self, ApplicationMark))
+
+
 class ModuleFile(Table):
     """`/etc/farmd/modules/NAME/module.toml` describes one module. Change it with `farmctl module edit NAME`. Durations
     are written as `"500ms"`, `"10s"` or `"24h"`.
@@ -444,6 +457,9 @@ class ModuleFile(Table):
     proxy: ProxyTable | None = None
     """The module runs [HAProxy on every node](../how-to/proxy.md), at the ports of its rules. Ports 443 and 8443 speak
     HTTPS. The application's keys [keep their meaning](../how-to/proxy.md#the-applications-keys)."""
+    application: ApplicationTable | None = None
+    """The module belongs to an [application](../how-to/application.md). Each deployment rewrites the keys that
+    `farm-app.toml` decides, and keeps the others."""
     backup: Annotated[BackupTable | None, Key(modes=_MIRROR)] = None
     """Mode `mirror`: the standby [backs up](../how-to/backup-restore.md#the-data) a clone of its replica."""
     vip: Annotated[list[ModuleVipTable], Field(max_length=MAX_VIPS)] = Field(default=[])

@@ -176,6 +176,8 @@ class ModuleCheck:
     """Where it runs; none: everywhere."""
     host: str = ""
     """http: the site's name, for the Host header and SNI; "": that in the URL."""
+    page_file: str = ""
+    """http: a file that names the host and the page, such as `shop.example.com/up`. It is read for each probe."""
     entry: PublicEntry | None = None
     """http: set if a proxy stands before the check's port, so that the check asks as the proxy does. See `proxying`."""
 
@@ -353,6 +355,13 @@ class ProxySettings:
 
 
 @dataclass(frozen=True, slots=True)
+class ApplicationMark:
+    """`[application]`: farmd has made the module from the `farm-app.toml` of the application `name`."""
+
+    name: str
+
+
+@dataclass(frozen=True, slots=True)
 class ModuleConfig:
     """A valid module. Invariant: every rule's VIP is in `vips`; names of checks are unique within their kind."""
 
@@ -406,6 +415,7 @@ class ModuleConfig:
     move_connections: MoveConnections = MoveConnections.HTTP
     client_limits: ConnectionLimits | None = None
     proxy: ProxySettings | None = None
+    application: ApplicationMark | None = None
     proxied_ports: tuple[int, ...] = ()
     """Those to which other modules' proxies send requests. Only known in a cluster: see `proxying`."""
     request_affinity: Affinity = Affinity.CLIENT_IP_PORT

@@ -71,6 +71,8 @@ def render_module(module: ModuleConfig) -> str:
         lines += _table_lines(
             "[proxy]", {"to": f"{module.proxy.module}:{module.proxy.port}"}, written_keys(ProxyTable, module.proxy)
         )
+    if module.application:
+        lines += _table_lines("[application]", {"name": module.application.name})
     if module.pair and module.pair.backup:
         lines += _table_lines("[backup]", written_keys(BackupTable, module.pair.backup))
     if module.client_limits is not None:

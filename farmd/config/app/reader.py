@@ -1,0 +1,92 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Reads `farm-app.toml`: text in, an `AppConfig` or every problem of the file out.
+
+The schema needs pydantic, so it is imported when a file is read.
+"""
+
+from __future__ import annotations
+
+import re
+import stat
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from farmd.base.errors import ConfigError
+from farmd.config.app.values import APP_FILE, AppConfig, Timer, Worker
+from farmd.config.positions import EntryPart, ValidationError
+from farmd.config.toml_text import config_error, read_text
+
+if TYPE_CHECKING:
+    from farmd.config.app.schema import AppFile, WorkerTable
+
+_HUEY = re.compile(r"\b(huey_consumer|run_huey)\b")
+"""Huey's consumer finishes its job at SIGINT, and drops it at SIGTERM."""
+
+
+def load_app(folder: Path) -> AppConfig:
+    """Read the application whose release is in `folder`. Raises ConfigError."""
+    return parse_app(read_app_text(folder), folder / APP_FILE)
+
+
+def read_app_text(folder: Path) -> str:
+    """Return the text of the `farm-app.toml` in `folder`. Raises ConfigError, also if it is a link or a device."""
+    path = folder / APP_FILE
+    with suppress(OSError):  # Reading reports it.
+        if not stat.S_ISREG(path.lstat().st_mode):
+            raise ConfigError.of_file(path, "it is not a plain file", "Put the file itself there, and not a link.")
+    return read_text(path, "Write one; see `farmctl help application`.")
+
+
+def parse_app(text: str, path: Path = Path(APP_FILE)) -> AppConfig:
+    """Return the application that `text`, the content of `path`, describes. Raises ConfigError."""
+    from farmd.config.app.schema import AppFile
+    from farmd.config.schema_errors import read_shape
+
+    file = read_shape(AppFile, text, path)
+    if errors := [*_key_errors(file)]:
+        raise config_error(errors, text, path)
+    return AppConfig(
+        name=file.name,
+        hosts=tuple(dict.fromkeys(file.hosts)),
+        web=file.web.command,
+        health=file.health,
+        prepare=file.prepare,
+        migrate=file.migrate,
+        static={f"{prefix.rstrip('/')}/": folder for prefix, folder in file.static.items()},
+        environment=dict(file.environment),
+        workers=tuple(_build_worker(name, table) for name, table in file.worker.items()),
+        timers=tuple(Timer(name, table.command, table.schedule, table.timeout) for name, table in file.timer.items()),
+    )
+
+
+def _build_worker(name: str, table: WorkerTable) -> Worker:
+    """Return the worker that the table `[worker.name]` describes."""
+    signal = table.stop_signal or ("SIGINT" if _HUEY.search(table.command) else "SIGTERM")
+    return Worker(name, table.command, table.instances, signal, table.stop_timeout)
+
+
+def _key_errors(file: AppFile) -> Iterator[ValidationError]:
+    """Yield the errors in the keys that the author of `file` has chosen: processes, URL paths and variables."""
+    for kind, names in (("worker", file.worker), ("timer", file.timer)):
+        for name in names:
+            if not re.fullmatch(r"[a-z0-9][a-z0-9_-]{0,31}", name):
+                step = "Use up to 32 lower-case letters, digits, hyphens and underscores."
+                yield ValidationError((kind, name), f"{name[:60]!r} cannot name a {kind}", step, EntryPart.KEY)
+    for name, timer in file.timer.items():
+        if not timer.timeout:
+            yield ValidationError(("timer", name, "timeout"), '"timeout" is 0', 'Write a duration such as "10m".')
+    for prefix in file.static:
+        if len(prefix) > 200 or not re.fullmatch(r"(/[\w~-][\w.~-]*)+/?", prefix, re.ASCII):
+            cause = f"{prefix[:60]!r} is not the beginning of a URL's path"
+            yield ValidationError(("static", prefix), cause, 'Write one such as "/static/".', EntryPart.KEY)
+        elif f"{prefix}/" in file.static:
+            yield ValidationError(("static", prefix), f'"{prefix}/" has a folder, too', "Remove one.", EntryPart.KEY)
+    for name in file.environment:
+        if name == "PORT":
+            step = "Remove it, and let the web process listen at $PORT."
+            yield ValidationError(("environment", name), "farmd chooses the port", step, EntryPart.KEY)
+        elif not (name.isascii() and name.isidentifier()):
+            step = "Use letters, digits and underscores."
+            yield ValidationError(("environment", name), f"{name[:60]!r} cannot name a variable", step, EntryPart.KEY)

@@ -1,0 +1,77 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Declares each key of `farm-app.toml` with its type, default and help. `farmd.config.keys` says how."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from pydantic import Field
+
+from farmd.config.app.value_types import AppName, Command, Host, Page, Schedule, Signal, StaticFolder, Variable
+from farmd.config.app.values import STOP_TIMEOUT_S, TIMER_TIMEOUT_S, Instances
+from farmd.config.farm.schema import Table, choice
+from farmd.config.module.value_types import Duration, timeout_from
+
+MAX_HOSTS = 100
+MAX_ENTRIES = 16
+"""An application has at most so many workers, so many timers, and so many static folders."""
+
+
+class WebTable(Table):
+    """`[web]`: the process that answers requests. It runs on all nodes."""
+
+    command: Command
+    """Serves plain HTTP at `0.0.0.0:$PORT`, and stays in the foreground."""
+
+
+class WorkerTable(Table):
+    """`[worker.NAME]`: a process that runs all the time, and has no clients."""
+
+    command: Command
+    """Stays in the foreground."""
+    instances: Annotated[Instances, choice(Instances, tuple(Instances))] = Instances.ONE
+    """`"one"`: on one node at a time. `"all"`: on every node."""
+    stop_signal: Signal | None = None
+    """The signal that asks the worker to finish its job and end. Default: `"SIGTERM"`; for Huey, `"SIGINT"`."""
+    stop_timeout: Annotated[float, timeout_from(1)] = STOP_TIMEOUT_S
+    """How long the worker may take to finish its job before it is killed, from 1 s to an hour."""
+
+
+class TimerTable(Table):
+    """`[timer.NAME]`: a command that runs once in the cluster at each time of its schedule."""
+
+    command: Command
+    """A run that does not end with status 0 has failed."""
+    schedule: Schedule
+    """A calendar event of systemd.time(7), such as `"daily"`, `"Mon 03:00"` or `"*:0/15"`."""
+    timeout: Duration = TIMER_TIMEOUT_S
+    """After this time a run is ended, and has failed."""
+
+
+class AppFile(Table):
+    """`farm-app.toml` describes one [application](../how-to/application.md), and lies at the top of its folder. Each
+    command is a line for bash, and runs in that folder as the application's own user.
+    """
+
+    name: AppName
+    """Up to 24 lower-case letters, digits and hyphens. Another name makes another application."""
+    hosts: Annotated[list[Host], Field(min_length=1, max_length=MAX_HOSTS)]
+    """The host names whose requests the application gets."""
+    health: Page = "/"
+    """The page that each node's check asks for, under the first of `hosts`. Its status must be 200 to 399."""
+    prepare: Command = ""
+    """Runs on each node when that has got another release, before the processes restart. What it builds stays on its
+    node."""
+    migrate: Command = ""
+    """Runs once for each new release, on the first node, after `prepare`. No rollback undoes it."""
+    static: Annotated[dict[str, StaticFolder], Field(max_length=MAX_ENTRIES)] = Field(default={})
+    """Folders of the application that nginx serves, by the beginning of the URL's path: `{ "/static/" =
+    "staticfiles" }`."""
+    environment: dict[str, Variable] = Field(default={})
+    """A table of variables for all commands. A secret of the same name wins."""
+    web: WebTable
+    """The process that answers requests."""
+    worker: Annotated[dict[str, WorkerTable], Field(max_length=MAX_ENTRIES)] = Field(default={})
+    """Up to 16 workers, by name."""
+    timer: Annotated[dict[str, TimerTable], Field(max_length=MAX_ENTRIES)] = Field(default={})
+    """Up to 16 timers, by name."""

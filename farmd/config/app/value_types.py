@@ -1,0 +1,104 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The types of the values in `farm-app.toml`. Each validator returns the parsed value, or refuses with a next step.
+
+Names, paths and schedules end up in files that root reads, so each allows only the characters that it needs.
+"""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from pathlib import PurePosixPath
+from typing import Annotated
+
+from pydantic import PlainValidator
+
+from farmd.config.farm.schema import refuse, shown, trimmed
+
+_NAME = re.compile(r"[a-z]([a-z0-9-]{0,22}[a-z0-9])?")
+_LABEL = r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"
+_SIGNALS = ("SIGTERM", "SIGINT", "SIGQUIT", "SIGHUP", "SIGUSR1", "SIGUSR2")
+
+
+def is_app_name(text: str) -> bool:
+    """Return whether `text` can name an application. The names of jobs modules and of farmd's own modules cannot."""
+    return bool(_NAME.fullmatch(text)) and not text.endswith("-jobs") and text not in ("proxy", "certbot")
+
+
+def _validate_app_name(value: object) -> str:
+    """Return `value` if it can name an application, and otherwise raise a validation error."""
+    if isinstance(value, str) and is_app_name(value):
+        return value
+    if isinstance(value, str) and _NAME.fullmatch(value):
+        raise refuse(f"is {shown(value)}, which farmd needs for a module of its own", "Choose another name.")
+    hint = "Use up to 24 lower-case letters, digits and hyphens, a letter first."
+    raise refuse(f"is {shown(value)}, which cannot name an application", hint, trimmed(value))
+
+
+def _parse_host(value: object) -> str:
+    """Return the host name `value` in lower-case IDNA form without a final dot, or raise a validation error."""
+    with suppress(UnicodeError):
+        name = value.encode("idna").decode().lower().removesuffix(".") if isinstance(value, str) else ""
+        if len(name) <= 253 and re.fullmatch(rf"({_LABEL}\.)*{_LABEL}", name):
+            return name
+    hint = 'Write one such as "shop.example.com", without a scheme, a port, a path or "*".'
+    raise refuse(f"has {shown(value)}, which is not a host name", hint, trimmed(value))
+
+
+def _validate_page(value: object) -> str:
+    """Return `value` if it is the path of a URL, with or without a query, and otherwise raise a validation error."""
+    if not isinstance(value, str) or not re.fullmatch(r"/[\w./~%?=&:@+,-]{0,500}", value, re.ASCII):
+        raise refuse(f"is {shown(value)}, not the path of a page", 'Write one such as "/up".', trimmed(value))
+    return value
+
+
+def _parse_command(value: object) -> str:
+    """Return the shell command `value` with plain line ends, or raise a validation error."""
+    if not isinstance(value, str) or not value.strip() or "\0" in value:
+        raise refuse(f"is {shown(value)}, not a command", "Write it in quotes, as you would type it into a shell.")
+    return value.replace("\r\n", "\n").strip()
+
+
+def _parse_static_folder(value: object) -> str:
+    """Return the folder `value` as a normal path below the release, or raise a validation error."""
+    if isinstance(value, str) and re.fullmatch(r"[\w.@+-][\w.@+/-]{0,200}", value, re.ASCII):
+        folder = PurePosixPath(value)
+        if folder.parts and ".." not in folder.parts:
+            return str(folder)
+    hint = 'Write one such as "staticfiles". The top folder would publish the source code.'
+    raise refuse(f"is {shown(value)}, not a folder inside the application", hint, trimmed(value))
+
+
+def _parse_variable(value: object) -> str:
+    """Convert the value of an environment variable (a string, number or boolean) to text, or raise an error."""
+    if isinstance(value, int | float):
+        return shown(value)
+    if not isinstance(value, str) or "\0" in value:
+        raise refuse("is not a string, a number, true or false", "Write it in quotes.")
+    return value
+
+
+def _validate_schedule(value: object) -> str:
+    """Return `value` if it has only the characters of a calendar event, and otherwise raise a validation error."""
+    if not isinstance(value, str) or not re.fullmatch(r"[\w*][\w*:,./~+ -]{0,100}(?<! )", value, re.ASCII):
+        hint = 'Write one such as "daily", "Mon 03:00" or "*:0/15". See `man systemd.time`.'
+        raise refuse(f"is {shown(value)}, not a schedule", hint, trimmed(value))
+    return value
+
+
+def _parse_signal(value: object) -> str:
+    """Return the full name of the signal `value`, such as "SIGINT" for "int", or raise a validation error."""
+    name = f"SIG{str(value).strip().upper().removeprefix('SIG')}"
+    if name not in _SIGNALS:
+        raise refuse(f"is {shown(value)}", f"It is one of {', '.join(_SIGNALS)}.")
+    return name
+
+
+AppName = Annotated[str, PlainValidator(_validate_app_name)]
+Host = Annotated[str, PlainValidator(_parse_host)]
+Page = Annotated[str, PlainValidator(_validate_page)]
+Command = Annotated[str, PlainValidator(_parse_command)]
+StaticFolder = Annotated[str, PlainValidator(_parse_static_folder)]
+Variable = Annotated[str, PlainValidator(_parse_variable)]
+Schedule = Annotated[str, PlainValidator(_validate_schedule)]
+Signal = Annotated[str, PlainValidator(_parse_signal)]

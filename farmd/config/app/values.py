@@ -1,0 +1,80 @@
+# SPDX-License-Identifier: Apache-2.0
+"""An application as values. `reader` reads them from its `farm-app.toml`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from enum import StrEnum
+
+APP_FILE = "farm-app.toml"
+STOP_TIMEOUT_S = 60.0
+TIMER_TIMEOUT_S = 3600.0
+WEB, PREPARE, MIGRATE = "web", "prepare", "migrate"
+"""The names of an application's processes, beside those of its workers and timers."""
+
+
+class Instances(StrEnum):
+    """On how many nodes a worker runs."""
+
+    ONE = "one"
+    ALL = "all"
+
+
+@dataclass(frozen=True, slots=True)
+class Worker:
+    """`[worker.NAME]`: a process that runs all the time, and has no clients."""
+
+    name: str
+    command: str
+    instances: Instances = Instances.ONE
+    stop_signal: str = "SIGTERM"
+    """Asks the worker to finish its job and end."""
+    stop_timeout_s: float = STOP_TIMEOUT_S
+
+    @property
+    def process(self) -> str:
+        """The worker's name among all processes of its application."""
+        return f"worker-{self.name}"
+
+
+@dataclass(frozen=True, slots=True)
+class Timer:
+    """`[timer.NAME]`: a command that runs once in the cluster at each time of its `schedule`."""
+
+    name: str
+    command: str
+    schedule: str
+    """A calendar event of systemd.time(7). The reader has checked only its characters."""
+    timeout_s: float = TIMER_TIMEOUT_S
+
+    @property
+    def process(self) -> str:
+        """The timer's name among all processes of its application."""
+        return f"timer-{self.name}"
+
+
+@dataclass(frozen=True, slots=True)
+class AppConfig:
+    """A valid `farm-app.toml`."""
+
+    name: str
+    hosts: tuple[str, ...]
+    """In lower-case IDNA form. The health check asks for the first."""
+    web: str
+    """The command that serves HTTP at `$PORT`."""
+    health: str = "/"
+    prepare: str = ""
+    migrate: str = ""
+    static: Mapping[str, str] = field(default_factory=dict)
+    """By the beginning of a URL path, which ends in a slash, a folder relative to the release."""
+    environment: Mapping[str, str] = field(default_factory=dict)
+    workers: tuple[Worker, ...] = ()
+    timers: tuple[Timer, ...] = ()
+
+    def command_of(self, process: str) -> str:
+        """Return the command of the process named `process`, such as "web" or "worker-mail"; "" if there is none."""
+        commands = {WEB: self.web, PREPARE: self.prepare, MIGRATE: self.migrate}
+        commands |= {worker.process: worker.command for worker in self.workers}
+        commands |= {timer.process: timer.command for timer in self.timers}
+        return commands.get(process, "")
