@@ -67,6 +67,8 @@ if TYPE_CHECKING:
 DEFAULT_TIMEOUT_S = 5.0
 _SEND_S = 60.0
 """Extra time for `test_story`, because farmd waits for mail servers and webhooks."""
+_UNIT_RESTART_S = 24 * 3600.0
+"""Extra time for `restart_unit`, which only the unit's own limits bound."""
 _PIECE = 1 << 16
 
 T = TypeVar("T")
@@ -440,6 +442,10 @@ class Client:
     def order_module(self, name: str, verb: str, body: dict[str, Any] | None = None) -> Answer[Operation]:
         """Give a module a command such as `start`, or pass on a script's report (`say`, `resources`)."""
         return self._call("POST", f"{module_path(name)}/{quote(verb, safe='')}", "Operation", body or {})
+
+    def restart_unit(self, unit: str) -> Answer[Operation]:
+        """Restart a module's systemd service without counting that as a failure, and wait until it has started."""
+        return self._call("POST", f"/v1/units/{quote(unit, safe='')}/restart", "Operation", {}, extra_s=_UNIT_RESTART_S)
 
     def run_checks(self, within_s: float = 0, modules: Sequence[str] | None = None) -> Answer[CheckOutcomes]:
         """Run the checks of `modules` now; by default of those that serve shared files on this node.

@@ -33,6 +33,7 @@ _SHOWN = (
     _ACTIVE,
     *("LoadState", "ActiveState", "SubState", "MainPID", "Result", "ExecMainCode", "ExecMainStatus", "ControlGroup"),
     *("Job", "InvocationID", "CPUUsageNSec", "User", "Type", "ExecStart", "DynamicUser", "StateDirectory"),
+    "TimeoutStopUSec",
 )
 _NOT_AWAITED = ("simple", "exec", "idle")
 """A unit of such a type is active as soon as its program runs, however long that needs until it works."""
@@ -53,6 +54,8 @@ _NAMES_A_CAUSE = re.compile(
 )
 """Words that mark a log line as the reason why a service does not start."""
 _MOST_CHARACTERS = 200
+_SPAN_UNITS_S = {"y": 31557600, "month": 2629800, "w": 604800, "d": 86400, "h": 3600, "min": 60, "s": 1}
+"""The units in which systemctl shows a time span, as systemd.time(7) defines them. Smaller ones are left out."""
 _PATH = re.compile(r"(?<![^\s'\"=;])/[^\s'\";]+")
 _VARIABLE = re.compile(r"\$+\{?\w+\}?|%\w")
 
@@ -104,6 +107,8 @@ class UnitState:
     """Where systemd keeps the unit's data. With DynamicUser=, the unit knows them by links in /var/lib."""
     daemons: tuple[int, ...] = ()
     """What a forking unit has left running, without their children. Only if systemd knows no main process."""
+    stop_s: float = 0.0
+    """Its TimeoutStopSec=; 0 if it has no limit."""
 
     @property
     def runs(self) -> bool:
@@ -221,6 +226,7 @@ async def show(unit: str) -> UnitState:
         start_s=0.0 if values.get("Type") in _NOT_AWAITED else start_us / 1e6,
         user=values.get("User", ""),
         exec_start=values.get("ExecStart", ""),
+        stop_s=_span_s(values.get("TimeoutStopUSec", "")),
     )
 
 
@@ -498,6 +504,11 @@ async def _systemctl(*arguments: str, timeout_s: float | None = _CALL_S, checked
 def _number(text: str | None) -> int:
     """Return the number in a systemd property's `text`; 0 if it is missing or not a number."""
     return int(text) if text and text.isdigit() else 0
+
+
+def _span_s(text: str) -> float:
+    """Return the seconds in a time span as systemctl shows it, such as `1min 30s`; 0 for `infinity`."""
+    return sum(float(number) * _SPAN_UNITS_S.get(unit, 0) for number, unit in re.findall(r"([\d.]+)([a-z]+)", text))
 
 
 def _signal_name(number: int) -> str:

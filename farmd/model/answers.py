@@ -297,6 +297,7 @@ class ModuleData(TypedDict):
     """Only for a single module of mode mirror: a digest of each file that must be the same on its other node."""
     at_boot: NotRequired[str]  # Whether it starts with this server: on, off, or auto, as it was before.
     takeover: NotRequired[str]  # `manual`: only a person moves it to its other node. Else `auto`.
+    stopping: NotRequired[bool]  # farmd waits for one of its services to stop, within the unit's own time.
 
 
 class ModuleFitnessData(TypedDict):

@@ -36,6 +36,8 @@ _BUSY_NS = 100_000_000
 """A service that uses less processor time than this within `_ILL_S` counts as hung."""
 _SLOW_S = 5.0
 """People are notified of a stop that has taken so long."""
+_KILL_S = 5.0
+"""After a unit's own stop time, systemd gets this long to kill it."""
 
 
 class ApplicationRunner:
@@ -61,6 +63,8 @@ class ApplicationRunner:
         self._databases = {unit for unit in config.services if catalogue.is_database(unit)}
         self._stopping: tuple[float, str] | None = None
         """When the running stop of a service began, and what to report about it."""
+        self.is_stopping = False
+        """A service is being stopped, within a limit of time."""
         self._before_start = before_start
         """Called before the whole application starts; not before a restart of only some of its services."""
 
@@ -140,7 +144,7 @@ class ApplicationRunner:
         if running_units := [unit for unit in units if (await systemd.show(unit)).runs]:
             before()
         for unit in reversed(running_units):
-            await systemd.stop(unit, self._config.guard.script_s)
+            await systemd.stop(unit, await self._planned_stop_s(unit))
         return running_units
 
     async def _run_transition_step(self, call: ScriptCall, row: Transition, only: Sequence[str], *, ill: bool) -> str:
@@ -165,8 +169,12 @@ class ApplicationRunner:
                 if call.force:
                     await systemd.kill(unit)
                 else:
-                    with suppress(TimedOut):  # The second stop, by force, kills the service.
-                        await self._stop_service(unit, ill=ill)
+                    self.is_stopping = True
+                    try:
+                        with suppress(TimedOut):  # The second stop, by force, kills the service.
+                            await self._stop_service(unit, ill=ill)
+                    finally:
+                        self.is_stopping = False
             if call.force and (killed_count := await self._scripts.group.kill()):
                 self._emit(
                     "module.ended", f"had to end {counted(killed_count, 'process', 'processes')} that did not stop", ""
@@ -183,7 +191,7 @@ class ApplicationRunner:
         """
         guard_s = self._config.guard.script_s
         if self._config.mode is not ModuleMode.MIRROR:
-            await systemd.stop(unit, min(guard_s, _ILL_S) if ill else guard_s)
+            await systemd.stop(unit, min(guard_s, _ILL_S) if ill else await self._planned_stop_s(unit))
             return
         # A sound service may idle while it stops: it waits for a guest, or for a container outside of its unit.
         # A database does the work itself, and recovers from its log if it is killed.
@@ -195,6 +203,17 @@ class ApplicationRunner:
             await (_stop_while_busy if may_hang else systemd.stop)(unit, guard_s)
         finally:
             self._stopping = None
+
+    async def _planned_stop_s(self, unit: str) -> float:
+        """Return how long the healthy service `unit` may take to stop: as long as a script, or its own longer limit.
+
+        A mirror module's service gets only the time of a script, because its standby waits meanwhile.
+        """
+        if self._config.mode is not ModuleMode.MIRROR:
+            with suppress(FarmError):
+                if stop_s := (await systemd.show(unit)).stop_s:
+                    return max(self._config.guard.script_s, stop_s + _KILL_S)
+        return self._config.guard.script_s
 
     async def _require_mirrored_workdir(self) -> None:
         """Raise FarmError if a mirror module's first service does not work in the replicated directory within about 5

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Mapping, Set
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping, Set
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -139,6 +139,8 @@ class ModuleSupervisor:
         self._has_command = asyncio.Event()
         self._emitted_state = ""
         self._is_rolled = False
+        self._planned_restarts = 0
+        """How many of the module's services are being restarted on purpose."""
         self.placement: Placement = place(self)  # Last, because it uses the supervisor.
 
     # -- life -------------------------------------------------------------------------------------------------------
@@ -294,6 +296,22 @@ class ModuleSupervisor:
             self._is_rolled = is_rolled
             self.reconsider(has_turn=False)
 
+    @contextmanager
+    def planned_restart(self) -> Iterator[None]:
+        """Let a service of the running application restart during the block, however long systemd gives it to stop.
+
+        Failed checks still move clients, but restart nothing. Afterwards the checks begin anew, as after a start.
+        """
+        self._planned_restarts += 1
+        try:
+            yield
+        finally:
+            self._planned_restarts -= 1
+            if self.has_begun and not self._planned_restarts:
+                self.checks.end()
+                self._started = True
+                self._settle()
+
     def set_remote(self, resources: Mapping[str, ResourceState]) -> None:
         """Store the states of other nodes' resources that failover rules refer to, and evaluate the rules again."""
         if resources != self._far:
@@ -382,6 +400,11 @@ class ModuleSupervisor:
     def is_paused(self) -> bool:
         """Whether an operator has paused the module's checks."""
         return self._file.now.paused
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether farmd waits for a service of the module to stop, as for a worker that finishes its job."""
+        return self._application.is_stopping
 
     @property
     def cause(self) -> str:
@@ -547,11 +570,12 @@ class ModuleSupervisor:
         """Evaluate the failover rules, begin any recovery action that is due, and update whether this node gets
         clients.
 
-        A running application is left alone while its checks are paused, or a rolling operation or package update works
-        on it. `has_turn` lets a restart begin that has been waiting for other nodes.
+        A running application is left alone while its checks are paused, or a rolling operation, planned restart or
+        package update works on it. `has_turn` lets a restart begin that has been waiting for other nodes.
         """
         self.awaits_turn = False
-        if self.machine.state in RUNNING and (self.is_paused or self._is_rolled or self.placement.is_updated()):
+        is_left_alone = self.is_paused or self._is_rolled or self._planned_restarts
+        if self.machine.state in RUNNING and (is_left_alone or self.placement.is_updated()):
             self._update_serving()
             return
         due = self._due_actions()

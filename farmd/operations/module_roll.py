@@ -120,6 +120,8 @@ def _restart(roll: Roll, node: str, module: str, verb: str, within_s: float, *, 
         return data["readiness"] == "Ready" or bool(start_failure(data))
 
     place = f"module {module} on {node}"
+    # A worker finishes its job, and that is no slow start. farmd ends a stop that takes too long.
+    yield from wait(lambda: is_settled() or not data.get("stopping"), inf, what=f"the stop of {place}", ignores=())
     if not (yield from wait(is_settled, within_s, what=place, ignores=())):
         cause = data["waits_for"] or next((check["text"] for check in data["checks"] if check["state"] != "up"), "")
         late = MODULE_TIMED_OUT.error(

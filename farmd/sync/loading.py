@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from pathlib import Path
 
+from farmd.client import Client
 from farmd.config.module.sharing import WEB_ROOT
 from farmd.config.shared_paths import ReleaseCommands, SharedPath, overlap
 from farmd.findings.catalogue.releases import RELEASE_COMMAND_FAILED
@@ -65,13 +66,20 @@ def changed_releases(shared: SharedPath, changed: Collection[str]) -> list[Relea
 
 
 def load(
-    shared: SharedPath, place: Path, pending: PendingLoad, me: str, report: Callable[..., None], *, migrates: bool
+    shared: SharedPath,
+    place: Path,
+    pending: PendingLoad,
+    me: str,
+    daemon: Client,
+    report: Callable[..., None],
+    *,
+    migrates: bool,
 ) -> None:
     """Make programs use the new files of the path `shared`, whose directory is `place`. Raises FarmError at a failure.
 
     Runs the prepare commands of the `pending` releases, and with `migrates` their migrations; then the path's reload
-    command; then restarts the `pending` services. `report` gets the steps and output, and `me` is this node's name for
-    errors.
+    command; then restarts the `pending` services, through the local farmd `daemon`. `report` gets the steps and output,
+    and `me` is this node's name for errors.
     """
 
     def run(key: str, command: str, release: ReleaseCommands) -> None:
@@ -92,4 +100,4 @@ def load(
         raise SYNC_FAILED.error(path=shared.path, me=me, cause=f"`{shared.reload}`: {failure}")
     if pending.services:
         report("restarting", units=[service.unit for service in pending.services])
-        services.restart(pending.services, outdated, me)
+        services.restart(pending.services, outdated, me, daemon)

@@ -15,6 +15,7 @@ from typing import Any
 
 from farmd.base.clock import boot_id, utc_text
 from farmd.base.errors import FarmError, reason_and_file
+from farmd.client import Client
 from farmd.compat import sync_store
 from farmd.config.shared_paths import SharedPath
 from farmd.findings.catalogue.sync import NOT_SHARED, SYNC_BUSY, SYNC_FAILED
@@ -323,7 +324,8 @@ class SyncNode:
         pending = self.ledger[tree.path].pending
         failure = None
         try:
-            load(tree.config, tree.live.place, pending, self.me, report, migrates=migrates)
+            daemon = Client(Path(self.settings.api_socket))
+            load(tree.config, tree.live.place, pending, self.me, daemon, report, migrates=migrates)
         except FarmError as error:
             failure = error
         tree.cause = str(failure.values.get("cause", failure.cause)) if failure else ""

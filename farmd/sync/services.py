@@ -16,10 +16,12 @@ from dataclasses import dataclass
 from fnmatch import fnmatch
 from pathlib import Path
 
-from farmd.base.errors import FarmError
+from farmd.base.errors import DaemonUnreachable, FarmError, NotFound
+from farmd.client import Client
 from farmd.findings.catalogue.releases import RELEASE_DOES_NOT_START
 from farmd.host import cgroups, processes, systemd
 from farmd.model.rolling import START_S
+from farmd.sync.sandbox import in_thread
 
 _NEVER = ("nginx", "openresty", "apache2", "httpd", "haproxy", "caddy", "*php*-fpm*", "farmd", "farm-*")
 """These read a site's files for each request, or load them in the path's `reload_command`."""
@@ -108,16 +110,17 @@ def invocations(services: Sequence[LoadedService]) -> dict[str, str]:
     return {service.unit: asyncio.run(systemd.show(service.unit)).invocation for service in services}
 
 
-def restart(services: Sequence[LoadedService], outdated: dict[str, str], me: str) -> None:
+def restart(services: Sequence[LoadedService], outdated: dict[str, str], me: str, daemon: Client) -> None:
     """Restart in parallel the `services` that are stopped or still run their old code, and wait until all are up.
 
     `outdated` has each unit's invocation id from before the reload command, as `invocations` returns it. Raises
-    FarmError, which names this node as `me`, if one does not start.
+    FarmError, which names this node as `me`, if one does not start. The local farmd, `daemon`, restarts the services of
+    modules.
     """
 
     async def restart_all() -> None:
         """Restart all services in parallel, and raise the first failure after all have finished."""
-        restarts = (_restart(service, outdated[service.unit], me) for service in services)
+        restarts = (_restart(service, outdated[service.unit], me, daemon) for service in services)
         for failure in await asyncio.gather(*restarts, return_exceptions=True):
             if failure is not None:
                 raise failure
@@ -126,7 +129,7 @@ def restart(services: Sequence[LoadedService], outdated: dict[str, str], me: str
         asyncio.run(restart_all())
 
 
-async def _restart(service: LoadedService, outdated: str, me: str) -> None:
+async def _restart(service: LoadedService, outdated: str, me: str, daemon: Client) -> None:
     """Restart `service` unless it runs with another invocation id than `outdated`, and wait until it is up.
 
     Raises FarmError if it does not start.
@@ -135,13 +138,27 @@ async def _restart(service: LoadedService, outdated: str, me: str) -> None:
     try:
         state = await systemd.show(unit)
         if state.invocation == outdated or not state.runs:
-            await systemd.restart(unit)
+            if not await _restart_supervised(unit, daemon):
+                return
             state = await systemd.show(unit)
     except FarmError as error:
         raise RELEASE_DOES_NOT_START.error(unit=unit, me=me, cause=error.cause) from error
     if not (state.runs and await _comes_up(service, state)):
         cause = await systemd.last_words(state.invocation) or "it has ended right after its start"
         raise RELEASE_DOES_NOT_START.error(unit=unit, me=me, cause=cause)
+
+
+async def _restart_supervised(unit: str, daemon: Client) -> bool:
+    """Restart `unit` through the supervisor of its module, which would else take a slow stop for a failure.
+
+    Return False if the module does not run on this node, so that the unit stays stopped. Raises FarmError.
+    """
+    try:
+        # Not `asyncio.to_thread`, whose few threads would make the services wait for each other.
+        return (await asyncio.wrap_future(in_thread(lambda: daemon.restart_unit(unit)))).data["accepted"]
+    except (NotFound, DaemonUnreachable):  # Nothing supervises it now.
+        await systemd.restart(unit)
+        return True
 
 
 async def _comes_up(service: LoadedService, state: systemd.UnitState) -> bool:

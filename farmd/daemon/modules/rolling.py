@@ -40,6 +40,7 @@ from farmd.model.answers import Operation
 from farmd.model.rolling import ROLL_LEASE_S, CanaryData, RollData, RollStage
 from farmd.model.runtime.callers import AccessRole
 from farmd.model.runtime.events import ModuleEventType
+from farmd.modules.planned_restart import restart_unit, supervisors_of
 from farmd.modules.supervisor import ModuleSupervisor
 
 _ROLL = "roll"
@@ -101,6 +102,7 @@ class RollingNode(Controller):
             ApiRoute("/v1/rolls/{roll}/measure", "Operation", self._measure, "POST", control, is_command=False),
             ApiRoute("/v1/rolls/{roll}/votes", "CanaryVotes", self._votes),
             ApiRoute("/v1/rolls/{roll}/canary", "Canary", self._judge),
+            ApiRoute("/v1/units/{unit}/restart", "Operation", self._restart_unit, "POST", is_command=False),
         )
         self._config = config
         self._engine = engine
@@ -374,6 +376,20 @@ class RollingNode(Controller):
         if self._script is None:
             self._script = asyncio.create_task(_run_script(supervisor, body), name=f"script of {body.module}")
         return Operation(accepted=True, text=f"{body.module} runs its script {body.script}")
+
+    async def _restart_unit(self, unit: str, body: NoBody) -> Operation:
+        """Restart a module's service so that it loads new files, and answer when it has started again.
+
+        `accepted` is false if its module does not run on this node. During this node's step in a rolling operation, the
+        module joins those that the operation checks, whose failures use up no restarts.
+        """
+        if not (supervisors := supervisors_of(unit, self._modules.supervisors.values())):
+            raise rolling.NO_MODULE_HAS_UNIT.error(unit=repr(unit), me=self._config.me.name)
+        if (lease := self._lease).stage in _ON_TRIAL:
+            names = (supervisor.config.name for supervisor in supervisors if supervisor.config.pair is None)
+            self._set_lease(replace(lease, checked=tuple(dict.fromkeys((*lease.checked, *names)))))
+        is_restarted = await restart_unit(unit, supervisors)
+        return Operation(accepted=is_restarted, text=f"{unit} {'is restarted' if is_restarted else 'stays stopped'}")
 
     async def _measure(self, request: Request, body: NoBody) -> Operation:
         """Begin to measure how this node's clients fare, for a canary's verdict."""

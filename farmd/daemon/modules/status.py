@@ -87,6 +87,7 @@ def data_of(supervisor: ModuleSupervisor, decided: list[DecisionData]) -> Module
         decisions=decided,
         paused=supervisor.is_paused,
         at_boot=supervisor.at_boot,
+        stopping=supervisor.is_stopping,
         takeover="manual" if config.pair and not config.pair.by_itself else "auto",
     )
 

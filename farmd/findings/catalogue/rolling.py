@@ -55,6 +55,9 @@ ROLL_SCRIPT_FAILED = refusal(
     "See `farmctl --node {node} logs {module}`. That node gets clients again if its checks pass",
     raises=FarmError,
 )
+NO_MODULE_HAS_UNIT = refusal(
+    "no-module-has-unit", "service {unit}", "no module on {me} has it", "Restart it with systemctl", raises=NotFound
+)
 NO_SUCH_SCRIPT = refusal(
     "no-such-script",
     "script {script}",
