@@ -499,9 +499,10 @@ class Client:
 
     def plan_module(self, name: str, wanted: ReadyOptions) -> Answer[PlanData]:
         """Generate the `module.toml` that the template `name` gives on this node with the options `wanted`."""
-        body = {"vip": wanted.vip, "service": wanted.service, "with": wanted.other}
+        body: dict[str, object] = {"vip": wanted.vip, "service": wanted.service, "with": wanted.other}
         body |= {"image": wanted.image} if wanted.image else {}
         body |= {"to": wanted.to} if wanted.to else {}
+        body |= {"to_is_new": True} if wanted.to_is_new else {}
         body |= {"ports": " ".join(wanted.ports), "directories": "\n".join(wanted.directories)}
         return self._call("POST", f"/v1/catalogue/{quote(name, safe='')}", "ModulePlan", body)
 

@@ -23,6 +23,8 @@ class ReadyOptions:
     """Mode `mirror`: the size of an image for the first directory, such as `20G`."""
     to: str = ""
     """A proxy: the application's module and port, such as `shop:8000`."""
+    to_is_new: bool = False
+    """A proxy: the same change adds the application, so nothing has to listen on its port yet."""
 
 
 @dataclass(frozen=True, slots=True)

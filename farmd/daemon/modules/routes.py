@@ -105,6 +105,7 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
         directories: str = "",
         image: str = "",
         to: str = "",
+        to_is_new: bool = False,
     ) -> PlanData:
         """Return what adding a module from a template would write. For an empty field, use what this node has."""
         try:
@@ -113,6 +114,7 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
             raise NOT_A_VIP.error(vip=repr(vip)) from None
         wanted = ReadyOptions(vip, service, _parse_ports(ports), with_, _lines(directories), image, to)
         failing = [name for name, supervisor in host.supervisors.items() if not supervisor.serving]
+        failing += [to.partition(":")[0]] if to_is_new else []
         return await module_plan.plan(module, wanted, config, nodes, failing)
 
     async def plan_change(
