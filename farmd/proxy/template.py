@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from farmd.config.farm.values import HTTPS_PORTS, FarmConfig
-from farmd.config.module.proxying import ALIVE_PATH
+from farmd.config.module.proxying import ALIVE_PATH, upstreams
 from farmd.config.module.values import ModuleConfig, ProxySettings
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.network.rules import Address, Affinity
@@ -160,7 +160,8 @@ class ProxySite:
         binds = sorted({(config.local_address_for(str(rule.vip)), rule.ports[0]) for rule in module.rules})
         addresses = {node.id: node.addresses[0] for node in config.nodes}
         folder = config.run_dir / "proxy" / module.name
-        return cls(module.name, module.proxy, binds, config.me.id, addresses, folder, module.request_affinity)
+        affinity = next((app.affinity for app in upstreams(module, config.modules)), Affinity.CLIENT_IP_PORT)
+        return cls(module.name, module.proxy, binds, config.me.id, addresses, folder, affinity)
 
     @property
     def keeps_addresses(self) -> bool:

@@ -10,10 +10,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
+from farmd.config.module.proxying import proxies_before
 from farmd.config.module.values import Balance, ModuleConfig, MoveConnections
 from farmd.findings.catalogue.proxy_keys import (
     FIXED_BALANCE_IDLE,
     KEPT_CONNECTIONS_IDLE,
+    LIMITS_OF_SITE_IDLE,
     LIMITS_OVERRULED,
     LIMITS_WITHOUT_FILTER,
     VIP_WITHOUT_PROXY,
@@ -27,30 +29,25 @@ from farmd.model.refusals import ConnectionLimits
 def with_inherited_keys(
     stored: Sequence[ModuleConfig], in_force: Sequence[ModuleConfig], *, has_filter: bool
 ) -> list[ModuleConfig]:
-    """Return the modules `in_force`, each proxy with the client limits and the affinity of its application.
+    """Return the modules `in_force`, each application with its requests' affinity, and each proxy with client limits.
 
-    `stored` are the same modules before `behind_proxies` has removed the rules that the proxies replace. A proxy's own
-    limits and cookie win. Limits are inherited only if the cluster has the packet filter (`has_filter`).
+    `stored` are the same modules before `behind_proxies` has removed the rules that the proxies replace. A proxy
+    without limits of its own inherits those of its `to`, if the cluster has the packet filter (`has_filter`).
     """
     stored_rules = {module.name: module.rules for module in stored}
-    by_name = {module.name: module for module in in_force}
+    stored_limits = {module.name: module.client_limits for module in stored}
     modules = []
     for module in in_force:
-        if module.proxy is None:
+        if module.proxy:
+            limits = module.client_limits or (stored_limits.get(module.proxy.module) if has_filter else None)
+            modules.append(replace(module, client_limits=_sparing_trusted_proxies(limits, module)))
+        elif module.proxied_ports:
+            affinities = {rule.affinity for rule in stored_rules[module.name] if rule not in module.rules}
+            # The wider one keeps both promises.
+            affinity = next((kind for kind in reversed(WITH_SESSIONS) if kind in affinities), Affinity.CLIENT_IP_PORT)
+            modules.append(replace(module, request_affinity=affinity))
+        else:
             modules.append(module)
-            continue
-        application = by_name[module.proxy.module]
-        affinities = {rule.affinity for rule in stored_rules[application.name] if rule not in application.rules}
-        # The wider one keeps both promises.
-        affinity = next((kind for kind in reversed(WITH_SESSIONS) if kind in affinities), Affinity.CLIENT_IP_PORT)
-        limits = module.client_limits or (application.client_limits if has_filter else None)
-        modules.append(
-            replace(
-                module,
-                client_limits=_sparing_trusted_proxies(limits, module),
-                request_affinity=Affinity.CLIENT_IP_PORT if module.proxy.cookie else affinity,
-            )
-        )
     return modules
 
 
@@ -67,7 +64,7 @@ def _sparing_trusted_proxies(limits: ConnectionLimits | None, proxy: ModuleConfi
 def idle_keys(in_force: Sequence[ModuleConfig]) -> Iterator[Finding]:
     """Yield a finding for each key of an application that has lost its effect behind a proxy."""
     for application in in_force:
-        proxies = [module for module in in_force if module.proxy and module.proxy.module == application.name]
+        proxies = proxies_before(application, in_force)
         if not proxies:
             continue
         names = {"module": application.name, "proxy": proxies[0].name}
@@ -86,4 +83,6 @@ def idle_keys(in_force: Sequence[ModuleConfig]) -> Iterator[Finding]:
         ]
         if application.client_limits and not any(in_use):
             kind = LIMITS_OVERRULED if proxies[0].client_limits else LIMITS_WITHOUT_FILTER
+            if not any(proxy.proxy and proxy.proxy.module == application.name for proxy in proxies):
+                kind = LIMITS_OF_SITE_IDLE
             yield kind(**names, key="client_limits")

@@ -1,23 +1,69 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Applies a `[proxy]` table to its own module, and to the application behind it. Pure."""
+"""Applies a `[proxy]` table to its own module, and to the applications behind it: its `to`, and each `[site]`. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from dataclasses import replace
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import PurePath
 from urllib.parse import urlsplit
 
 from farmd.base.errors import Problem
 from farmd.base.phrases import listed
 from farmd.config.farm.values import HTTPS_PORTS, THIS_NODE
 from farmd.config.module.values import CheckKind, ModuleCheck, ModuleConfig, PublicEntry, service_checks
-from farmd.model.network.rules import Protocol, at_port
+from farmd.config.shared_paths import ReleaseCommands
+from farmd.model.network.rules import Affinity, Protocol, at_port
 
 UNIT_PREFIX = "farm-proxy@"
+STATIC_UNIT_PREFIX = "farm-static@"
 ALIVE_PATH = "/.farmd/alive"
 """The URL path that each HAProxy answers itself, for its own node only."""
 LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "::1")
 _ALIVE_CHECK = "haproxy"
+
+
+@dataclass(frozen=True, slots=True)
+class Upstream:
+    """An application to which a proxy sends requests."""
+
+    module: str
+    port: int
+    hosts: tuple[str, ...] = ()
+    is_default: bool = False
+    """Whether it is the proxy's `to`, which also gets the requests for unknown host names."""
+    affinity: Affinity = Affinity.CLIENT_IP_PORT
+    static: Mapping[str, str] = field(default_factory=dict)
+    static_port: int = 0
+
+    @property
+    def ports(self) -> tuple[int, ...]:
+        """The ports of a node to which the proxy connects."""
+        return (self.port, self.static_port) if self.static else (self.port,)
+
+
+def upstreams(proxy: ModuleConfig, modules: Sequence[ModuleConfig]) -> list[Upstream]:
+    """Return the applications among `modules` that stand behind the module `proxy`; none if that is no proxy."""
+    if (settings := proxy.proxy) is None:
+        return []
+    applications = []
+    for module in modules:
+        affinity = Affinity.CLIENT_IP_PORT if settings.cookie else module.request_affinity
+        site = module.site
+        is_default = module.name == settings.module
+        if is_default and not (site and site.port == settings.port):
+            applications.append(Upstream(module.name, settings.port, (), is_default, affinity))
+            is_default = False
+        if site:
+            applications.append(
+                Upstream(module.name, site.port, site.hosts, is_default, affinity, site.static, site.static_port)
+            )
+    return applications
+
+
+def proxies_before(application: ModuleConfig, modules: Sequence[ModuleConfig]) -> list[ModuleConfig]:
+    """Return the proxies among `modules` that send requests to `application`."""
+    return [module for module in modules if upstreams(module, [application])]
 
 
 def forwarded_headers(client: str, scheme: str) -> dict[str, str]:
@@ -50,15 +96,69 @@ def without_haproxy(module: ModuleConfig) -> ModuleConfig:
     return replace(module, services=module.services[:-1], checks=module.checks[2:])
 
 
+def static_release(module: ModuleConfig) -> ReleaseCommands | None:
+    """Return the `[[release]]` of `module` in whose folder one of its `static` folders lies, or None."""
+    folders = [PurePath(folder) for folder in module.site.static.values()] if module.site else []
+    for shared_path in module.shared:
+        for release in shared_path.releases:
+            if any(folder.is_relative_to(release.path) for folder in folders):
+                return release
+    return None
+
+
+def with_static_server(module: ModuleConfig) -> ModuleConfig:
+    """Return `module` with the unit of the nginx for its `static` files, and that unit's check; unchanged without any.
+
+    nginx runs as the user of the release that has the files, so it can read no more than that release's own code.
+    Without such a user, or if that is root, it runs as a user who owns nothing.
+    """
+    if not (module.site and module.site.static):
+        return module
+    unit = STATIC_UNIT_PREFIX + module.name
+    settings = dict(module.unit_settings)
+    release = static_release(module)
+    user = release.user.partition(":")[0] if release else "root"
+    if user not in ("root", "0"):
+        settings[unit] = {"DynamicUser": "no", "User": user}
+    checks = (*module.checks, replace(service_checks([unit])[0], name="static-files"))
+    return replace(module, services=(*module.services, unit), checks=checks, unit_settings=settings)
+
+
+def without_static_server(module: ModuleConfig) -> ModuleConfig:
+    """Return `module` without the unit, the check and the settings that `with_static_server` added."""
+    if not (module.site and module.site.static):
+        return module
+    settings = {unit: values for unit, values in module.unit_settings.items() if unit != module.services[-1]}
+    return replace(module, services=module.services[:-1], checks=module.checks[:-1], unit_settings=settings)
+
+
 def proxy_problems(modules: Sequence[ModuleConfig]) -> Iterator[Problem]:
-    """Yield a problem for each proxy whose application does not exist, or does not run on all nodes."""
+    """Yield a problem for each proxy whose application does not exist, or does not run on all nodes.
+
+    Also yields one for each host name or port that two sites have.
+    """
+    yield from _site_problems(modules)
     fit = [module.name for module in modules if not module.has_one_owner and not module.proxy]
     for module in modules:
-        if module.proxy and module.proxy.module not in fit:
+        if module.proxy and module.proxy.module and module.proxy.module not in fit:
             cause = f'"to" names {module.proxy.module}, but no such application runs on all nodes'
             step = f"Name {listed(fit)}, or add" if fit else "Add"
             step += f" the application's module first. To remove that, remove {module.name} before it."
             yield Problem(str(module.file), 0, 0, cause, step)
+
+
+def _site_problems(modules: Sequence[ModuleConfig]) -> Iterator[Problem]:
+    """Yield a problem for each host name and each port of a `[site]` that another of `modules` has, too."""
+    owners = {f"port {module.proxy.port}": module.proxy.module for module in modules if module.proxy}
+    for module in modules:
+        if module.site is None:
+            continue
+        claims = [f"the host name {host}" for host in module.site.hosts]
+        claims += [f"port {port}" for port in module.site.ports]
+        for claim in claims:
+            if (owner := owners.setdefault(claim, module.name)) != module.name:
+                cause = f"both {owner} and {module.name} have {claim}"
+                yield Problem(str(module.file), 0, 0, cause, "Keep it in only one of the two.")
 
 
 def behind_proxies(modules: Sequence[ModuleConfig]) -> list[ModuleConfig]:
@@ -68,8 +168,11 @@ def behind_proxies(modules: Sequence[ModuleConfig]) -> list[ModuleConfig]:
     """
     by_name = {module.name: module for module in modules}
     for module in modules:
-        if module.proxy:
-            by_name[module.proxy.module] = _behind_proxy(by_name[module.proxy.module], module.proxy.port, module)
+        if module.site:  # Also without a proxy, so that the module has its group when one comes.
+            by_name[module.name] = replace(module, proxied_ports=module.site.ports)
+    for proxy in modules:
+        for upstream in upstreams(proxy, modules):
+            by_name[upstream.module] = _behind_proxy(by_name[upstream.module], upstream.port, proxy)
     return list(by_name.values())
 
 
@@ -96,7 +199,7 @@ def _behind_proxy(application: ModuleConfig, port: int, proxy: ModuleConfig) -> 
         checks.append(replace(moved, entry=public_entry(proxy)) if asks_application else moved)
     if all(check.endpoint()[1] != port for check in checks):
         checks.append(ModuleCheck(CheckKind.TCP, f"proxied-port-{port}", f"{THIS_NODE}:{port}"))
-    ports = (*application.proxied_ports, port)
+    ports = tuple(dict.fromkeys((*application.proxied_ports, port)))
     return replace(application, rules=tuple(rules), checks=tuple(checks), proxied_ports=ports)
 
 

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path as FilePath
 
 from farmd.base.errors import ConfigError
-from farmd.config.module.proxying import with_haproxy
+from farmd.config.module.proxying import with_haproxy, with_static_server
 from farmd.config.module.values import (
     ModuleConfig,
 )
@@ -38,7 +38,7 @@ def parse_module(text: str, path: FilePath) -> ModuleConfig:
     if errors := [*validation_errors(file)]:
         raise config_error(errors, text, path)
     module = build_module(file, path.parent)
-    return with_haproxy(module) if module.proxy else module
+    return with_haproxy(module) if module.proxy else with_static_server(module)
 
 
 def plain_module(data: bytes) -> bytes:

@@ -17,6 +17,7 @@ from farmd.config.farm.schema import (
     Name,
     NetworkText,
     OneAddress,
+    Port,
     SharedTable,
     Table,
     Weight,
@@ -41,6 +42,7 @@ from farmd.config.module.value_types import (
     CookieName,
     Duration,
     Failback,
+    HostName,
     ImageSize,
     IpArguments,
     OwnerId,
@@ -48,6 +50,8 @@ from farmd.config.module.value_types import (
     ProxyTarget,
     SecretFile,
     SiteName,
+    StaticFolder,
+    StaticPrefix,
     TimeOfDay,
     Unit,
     UserName,
@@ -74,6 +78,7 @@ from farmd.config.module.values import (
     ModuleMode,
     MoveConnections,
     ProxySettings,
+    SiteSettings,
 )
 from farmd.config.shared_paths import MAX_SHARED, RELEASE_TIMEOUT_S, ReleaseCommands
 from farmd.model.network.rules import MAX_VIPS, Affinity, Protocol
@@ -82,6 +87,8 @@ MAX_CHECKS = 100
 MAX_SERVICES = 32
 MAX_ROUTES = 256
 MAX_PROXY_LIST = 1000
+MAX_HOSTS = 100
+MAX_STATIC = 16
 _ACTIONS = ("restart", "stopstart", "swap", "stop", "wait", "none")
 _AGENT_ACTIONS = tuple(action for action in _ACTIONS if action != "wait")
 _FARM, _LIGHT, _MIRROR = (ModuleMode.FARM,), (ModuleMode.LIGHT,), (ModuleMode.MIRROR,)
@@ -303,11 +310,11 @@ class BackupTable(Table):
 
 
 class ProxyTable(Table):
-    """`[proxy]`: the module runs HAProxy before another one."""
+    """`[proxy]`: the module runs HAProxy before other ones."""
 
-    to: ProxyTarget
-    """The module of the application and its port on each node, such as `"shop:8000"`. That port is not served at a
-    VIP."""
+    to: ProxyTarget | None = None
+    """The module of an application and its port on each node, such as `"shop:8000"`. It gets the requests for all host
+    names that no [`[site]`](#site) has. That port is not served at a VIP. Default: those requests get a 404."""
     certificates: Annotated[
         list[CertificateEntry], Field(max_length=MAX_PROXY_LIST), Key(write=_write_certificates)
     ] = Field(default=[])
@@ -328,7 +335,27 @@ class ProxyTable(Table):
 
     def value(self) -> ProxySettings:
         """Return the table as a frozen value."""
-        return ProxySettings(**read_attributes(self, ProxySettings, module=self.to[0], port=self.to[1]))
+        module, port = self.to or ("", 0)
+        return ProxySettings(**read_attributes(self, ProxySettings, module=module, port=port))
+
+
+class SiteTable(Table):
+    """`[site]`: the host names by which the proxy finds this module."""
+
+    hosts: Annotated[list[HostName], Field(min_length=1, max_length=MAX_HOSTS)]
+    """Up to 100 host names, such as `"shop.example.com"`. No other module may have one of them."""
+    port: Port
+    """The port at which the application speaks plain HTTP on each node's own address. It is not served at a VIP."""
+    static: Annotated[dict[StaticPrefix, StaticFolder], Field(max_length=MAX_STATIC)] = Field(default={})
+    """Up to 16 folders that nginx serves, by their path in URLs: `{ "/static/" = "/srv/shop/static" }`."""
+    static_port: Port | None = None
+    """The port of that nginx on each node. Default: the one after `port`."""
+
+    def value(self) -> SiteSettings:
+        """Return the table as a frozen value."""
+        static_port = (self.static_port or self.port + 1) if self.static else 0
+        hosts = tuple(dict.fromkeys(self.hosts))
+        return SiteSettings(**read_attributes(self, SiteSettings, hosts=hosts, static_port=static_port))
 
 
 class ApplicationTable(Table):
@@ -460,6 +487,9 @@ class ModuleFile(Table):
     application: ApplicationTable | None = None
     """The module belongs to an [application](../how-to/application.md). Each deployment rewrites the keys that
     `farm-app.toml` decides, and keeps the others."""
+    site: Annotated[SiteTable | None, Key(modes=_FARM)] = None
+    """Mode `farm`: the proxy sends the module the requests for its [host names](../how-to/proxy.md#several-sites). The
+    module needs no VIP and no rule."""
     backup: Annotated[BackupTable | None, Key(modes=_MIRROR)] = None
     """Mode `mirror`: the standby [backs up](../how-to/backup-restore.md#the-data) a clone of its replica."""
     vip: Annotated[list[ModuleVipTable], Field(max_length=MAX_VIPS)] = Field(default=[])

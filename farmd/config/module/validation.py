@@ -62,6 +62,7 @@ def validation_errors(file: ModuleFile) -> Iterator[ValidationError]:
     yield from _pair_errors(file)
     yield from _light_errors(file)
     yield from _proxy_errors(file)
+    yield from _site_errors(file)
     yield from _check_errors(file)
     yield from _agent_errors(file)
     yield from _rule_errors(file)
@@ -141,6 +142,17 @@ def _proxy_errors(file: ModuleFile) -> Iterator[ValidationError]:
             yield ValidationError(("rule", i), "a proxy serves single TCP ports", "Write a rule for each port.")
 
 
+def _site_errors(file: ModuleFile) -> Iterator[ValidationError]:
+    """Yield the errors of a module with `[site]`."""
+    if file.site is None:
+        return
+    if file.proxy:
+        yield ValidationError(("site",), "a proxy cannot be a site", "Move [site] to the application's module.")
+    site = file.site.value()
+    if site.static_port == site.port or site.static_port > 65535:
+        yield ValidationError(("site", "static"), "nginx needs a port of its own", 'Set another "static_port".')
+
+
 def _agent_errors(file: ModuleFile) -> Iterator[ValidationError]:
     """Yield the errors of the `[[ocf]]` tables."""
     names = [build_agent(table).name for table in file.ocf]
@@ -193,7 +205,7 @@ def _check_errors(file: ModuleFile) -> Iterator[ValidationError]:
             if key.checks and name in table.model_fields_set and syntax.key not in key.checks:
                 step = f"It is for {' and '.join(key.checks)}."
                 yield ValidationError(("check", i, name), f'"{name}" means nothing for {syntax.key}', step)
-        if table.sets_weight and (file.mode is not ModuleMode.FARM or not file.rule):
+        if table.sets_weight and (file.mode is not ModuleMode.FARM or not (file.rule or file.site)):
             cause = '"sets_weight" is for a module whose clients all nodes share'
             yield ValidationError(("check", i, "sets_weight"), cause, 'Remove it, or use mode "farm" with a [[rule]].')
         if table.certificate is not None and target.startswith("http:"):

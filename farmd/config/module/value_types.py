@@ -109,6 +109,36 @@ def _parse_site_name(value: object) -> str:
     raise refuse(f"is {shown(value)}, not the name of a site", hint, trimmed(value))
 
 
+def _parse_host_name(value: object) -> str:
+    """Return the DNS name `value` in lower-case IDNA form without a final dot, or raise a validation error."""
+    label = r"[a-z0-9](?:[a-z0-9-]*[a-z0-9])?"
+    with suppress(UnicodeError):
+        name = value.encode("idna").decode().lower().removesuffix(".") if isinstance(value, str) else ""
+        if len(name) <= 253 and re.fullmatch(rf"{label}(?:\.{label})*", name):
+            return name
+    hint = 'Write one such as "shop.example.com", without scheme, port, path or "*".'
+    raise refuse(f"is {shown(value)}, not a host name", hint, trimmed(value))
+
+
+def _parse_static_prefix(value: object) -> str:
+    """Return `value`, the URL path of a folder of static files, with a final slash. Else raise a validation error."""
+    pattern = r"(?=/)(/(?!\.\.?(/|$))[\w.~@+-]{1,100}){0,9}/?"
+    if not isinstance(value, str) or not re.fullmatch(pattern, value, re.ASCII):
+        hint = 'Write one such as "/static/", with letters, digits and ._~@+- between the slashes.'
+        raise refuse(f"is {shown(value)}, not the path of a folder in a URL", hint, trimmed(value))
+    return value.removesuffix("/") + "/"
+
+
+def _parse_static_folder(value: object) -> str:
+    """Return the absolute path `value` in its normal form, or raise a validation error if nginx could misread it."""
+    is_plain = isinstance(value, str) and value.isprintable() and re.fullmatch(r'/[^"$\\]{1,1000}', value)
+    names = Path(str(value)).parts[1:]
+    if not is_plain or not names or ".." in names:
+        hint = 'Write one such as "/srv/shop/static", without "..", "$", quotes or backslashes.'
+        raise refuse(f"is {shown(value)}, not the absolute path of a folder", hint, trimmed(value))
+    return "/" + "/".join(names)
+
+
 def _parse_failback(value: object) -> bool | tuple[str, ...]:
     """Parse `failback`: a boolean, or a list of nodes, where an empty list is False. Else raise a validation error."""
     if isinstance(value, list) and all(isinstance(node, str) for node in value):
@@ -255,6 +285,9 @@ Duration = Annotated[float, PlainValidator(_parse_duration)]
 Unit = Annotated[str, PlainValidator(_validate_unit)]
 ImageSize = Annotated[int, PlainValidator(_parse_image_size)]
 SiteName = Annotated[str, PlainValidator(_parse_site_name)]
+HostName = Annotated[str, PlainValidator(_parse_host_name)]
+StaticPrefix = Annotated[str, PlainValidator(_parse_static_prefix)]
+StaticFolder = Annotated[str, PlainValidator(_parse_static_folder)]
 Failback = Annotated[bool | tuple[str, ...], PlainValidator(_parse_failback)]
 AgentName = Annotated[str, PlainValidator(_validate_agent)]
 AgentParameter = Annotated[str, PlainValidator(_parse_agent_parameter)]

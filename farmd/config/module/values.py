@@ -339,10 +339,11 @@ class CertificateSource:
 
 @dataclass(frozen=True, slots=True)
 class ProxySettings:
-    """`[proxy]`: the module is a HAProxy before `port` of another `module`."""
+    """`[proxy]`: the module is a HAProxy before all modules with a `[site]`, and before `port` of another `module`."""
 
-    module: str
-    port: int
+    module: str = ""
+    """The application for all host names that no site has; "" if those get a 404."""
+    port: int = 0
     certificates: tuple[CertificateSource, ...] = ()
     """Without any, those of certbot."""
     trusted_proxies: tuple[str, ...] = ()
@@ -359,6 +360,23 @@ class ApplicationMark:
     """`[application]`: farmd has made the module from the `farm-app.toml` of the application `name`."""
 
     name: str
+
+
+@dataclass(frozen=True, slots=True)
+class SiteSettings:
+    """`[site]`: the proxy sends the requests for `hosts` to `port` of this module."""
+
+    hosts: tuple[str, ...]
+    port: int
+    static: Mapping[str, str] = field(default_factory=dict)
+    """By the beginning of a URL's path, the folder from which nginx serves it."""
+    static_port: int = 0
+    """The port of that nginx; 0 without `static`."""
+
+    @property
+    def ports(self) -> tuple[int, ...]:
+        """The ports of a node to which the proxies connect."""
+        return (self.port, self.static_port) if self.static else (self.port,)
 
 
 @dataclass(frozen=True, slots=True)
@@ -415,11 +433,12 @@ class ModuleConfig:
     move_connections: MoveConnections = MoveConnections.HTTP
     client_limits: ConnectionLimits | None = None
     proxy: ProxySettings | None = None
+    site: SiteSettings | None = None
     application: ApplicationMark | None = None
     proxied_ports: tuple[int, ...] = ()
     """Those to which other modules' proxies send requests. Only known in a cluster: see `proxying`."""
     request_affinity: Affinity = Affinity.CLIENT_IP_PORT
-    """Of a proxy: which requests it sends to the same node. Only known in a cluster: see `proxy_keys`."""
+    """Which of its requests a proxy sends to the same node. Only known in a cluster: see `proxy_keys`."""
     stated_keys: frozenset[str] = field(default=frozenset(), compare=False)
     """The keys and tables that stand in its module.toml, also those with their default value."""
 

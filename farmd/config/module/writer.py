@@ -15,7 +15,7 @@ from farmd.config.farm.schema import LimitsTable, tables_of
 from farmd.config.keys import written_keys
 from farmd.config.module.building import usual_agent_name, usual_check
 from farmd.config.module.check_kinds import CHECK_SYNTAX
-from farmd.config.module.proxying import without_haproxy
+from farmd.config.module.proxying import without_haproxy, without_static_server
 from farmd.config.module.schema import (
     BackupTable,
     CheckTable,
@@ -25,6 +25,7 @@ from farmd.config.module.schema import (
     OcfTable,
     ProxyTable,
     RouteTable,
+    SiteTable,
 )
 from farmd.config.module.sharing import with_shared
 from farmd.config.module.values import (
@@ -65,12 +66,14 @@ balance = "load"                        # a slow or failing node gets fewer clie
 
 def render_module(module: ModuleConfig) -> str:
     """Serialize `module` as a module.toml, leaving out the values that are defaults."""
-    module = without_haproxy(module) if module.proxy else module
+    module = without_haproxy(module) if module.proxy else without_static_server(module)
     lines = _top_lines(module)
     if module.proxy:
-        lines += _table_lines(
-            "[proxy]", {"to": f"{module.proxy.module}:{module.proxy.port}"}, written_keys(ProxyTable, module.proxy)
-        )
+        to = {"to": f"{module.proxy.module}:{module.proxy.port}"} if module.proxy.module else {}
+        lines += _table_lines("[proxy]", to, written_keys(ProxyTable, module.proxy))
+    if site := module.site:
+        usual_port = site.port + 1 if site.static else 0
+        lines += _table_lines("[site]", written_keys(SiteTable, site, static_port=usual_port))
     if module.application:
         lines += _table_lines("[application]", {"name": module.application.name})
     if module.pair and module.pair.backup:

@@ -18,6 +18,10 @@ LIMITS_OVERRULED = KEPT_CONNECTIONS_IDLE.variant(
     text="its client_limits have no effect behind {proxy}, which has other ones",
     remedy="Keep the table in only one of the two modules, with `farmctl module edit`",
 )
+LIMITS_OF_SITE_IDLE = KEPT_CONNECTIONS_IDLE.variant(
+    text="its client_limits have no effect behind {proxy}, whose ports all sites share",
+    remedy="Move the table to {proxy}, with `farmctl module edit`",
+)
 LIMITS_WITHOUT_FILTER = KEPT_CONNECTIONS_IDLE.variant(
     text='its client_limits need the filter, and delivery "external" has none',
     remedy="Remove them with `farmctl module edit {module}`, and set limits in the `lines` of {proxy}",

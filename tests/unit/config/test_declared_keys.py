@@ -27,6 +27,7 @@ TABLES = [
     (schema.OcfTable, [values.OcfAgent], set()),
     (schema.BackupTable, [values.BackupSettings], set()),
     (schema.ProxyTable, [values.ProxySettings], {"to"}),
+    (schema.SiteTable, [values.SiteSettings], set()),
     (schema.ReleaseTable, [ReleaseCommands], set()),
     (SharedTable, [SharedPath], set()),
     (LimitsTable, [ConnectionLimits], set()),

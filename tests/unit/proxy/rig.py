@@ -46,7 +46,7 @@ def proxy_config(folder, settings="", ports=(PORT,), nodes=NODES, affinity=Affin
         config,
         me=members[0],
         members=tuple(member for member in members if member.name in nodes),
-        modules=tuple(behind_proxies([replace(proxy, request_affinity=affinity), shop])),
+        modules=tuple(behind_proxies([proxy, replace(shop, request_affinity=affinity)])),
         vips=proxy.vips,
         groups=(Group(0, "shop"), Group(1, "proxy")),
         rules=tuple(Rule(1, "web", rule.vip, rule.protocol, rule.ports[0], rule.affinity, 1) for rule in proxy.rules),

@@ -12,6 +12,7 @@ from pydantic import BaseModel
 from farmd.base.errors import ConfigError
 from farmd.config.farm import reader
 from farmd.config.module.proxy_keys import idle_keys
+from farmd.config.module.proxying import upstreams
 from farmd.config.module.reader import parse_module
 from farmd.config.module.schema import ModuleFile
 from farmd.daemon.changes import rules
@@ -44,11 +45,13 @@ DECISIONS = {
         "check: " + CHECK_KEYS,
         "ocf: agent name parameters secret_files start_timeout stop_timeout monitor_timeout interval action fall",
         "shared: path exclude validate_command reload_command auto keep certbot",
+        "application: name",
         "release: path user prepare_command migrate_command timeout",
     ),
     Effect.BY_WEIGHT: ("weights when_all_fail slow_start", "check: sets_weight"),
     Effect.BY_PROXY: (
         "access_log",  # The proxy sees the status of each request itself.
+        "site: hosts port static static_port",
         "rule: port protocol affinity vip",
         "check: tcp http host status speaks certificate",
         "client_limits: connections connections_per_second exempt dry_run",
@@ -194,7 +197,7 @@ def test_a_key_without_effect_is_refused_when_it_is_new_and_reported_when_it_is_
 )
 def test_requests_get_the_affinity_of_the_replaced_rules_unless_a_cookie_keeps_sessions(rule, setting, affinity):
     config = cluster(SHOP.replace("{ port = 8000 }", rule), FRONT.replace('8000"', f'8000"{setting}'))
-    assert [module.request_affinity for module in config.modules if module.proxy] == [affinity]
+    assert [upstream.affinity for upstream in upstreams(config.modules[1], config.modules)] == [affinity]
 
 
 async def nodes_by_visitor(rig, visitors):
