@@ -116,12 +116,25 @@ after_removal() {
     uncover "$all_mounts"
 }
 
+remove_if_empty() {
+    [ ! -d "$1" ] || rmdir "$1" 2>/dev/null ||
+        echo "farmd: $1 stays, because these are not farmd's:" $(find "$1/" -mindepth 1 -maxdepth 3 | head -n 10) >&2
+}
+
 purge() {
+    # What farmd reads or writes in /etc/farmd. A person may keep other files there, such as a backup's password.
+    set -- 'farm.toml*' 'farm.key*' 'ca.pem*' 'ca.key*' 'server.pem*' 'server.key*' 'console.pem*' 'console.key*' \
+        'third-vote.key*' 'openid.toml*' modules modules.edited '.new-*'
     after_removal
-    rm -rf /etc/farmd
-    if [ -z "$(mounted "$all_mounts")" ]; then
-        rm -rf /var/lib/farmd
-    else
+    for name; do
+        find /etc/farmd/ -xdev -depth \( -path "/etc/farmd/$name" -o -path "/etc/farmd/$name/*" \) -delete 2>/dev/null || true
+    done
+    remove_if_empty /etc/farmd
+    if [ -n "$(mounted "$all_mounts")" ]; then
         echo "farmd: /var/lib/farmd stays, because this is mounted:" $(mounted "$all_mounts") >&2
+    elif [ -d /var/lib/farmd ]; then
+        # sync/kept has the only copy of users' files that a publication has displaced.
+        find /var/lib/farmd/ -mindepth 1 -xdev -depth ! -path '/var/lib/farmd/sync/kept/*' -delete 2>/dev/null || true
+        remove_if_empty /var/lib/farmd
     fi
 }
