@@ -81,7 +81,8 @@ def script_findings(module: ModuleConfig) -> Iterator[Finding]:
     for path in called:
         yield from _script_faults(path, module)
     for path in _unreferenced_files(module, called, present):
-        yield _unused_script_finding(path, module)
+        if finding := _unused_script_finding(path, module):
+            yield finding
 
 
 def _script_faults(path: Path, module: ModuleConfig) -> Iterator[Finding]:
@@ -189,8 +190,11 @@ def _unreferenced_files(module: ModuleConfig, called: list[Path], present: list[
     return rest
 
 
-def _unused_script_finding(path: Path, module: ModuleConfig) -> Finding:
-    """Return the finding that explains why the file `path` in the `bin` folder of `module` never runs."""
+def _unused_script_finding(path: Path, module: ModuleConfig) -> Finding | None:
+    """Return the finding that explains why the file `path` in the `bin` folder of `module` never runs.
+
+    Returns None for a program that a person can run with `farmctl module roll`.
+    """
     file, known = f"bin/{path.name}", CALLED[module.mode]
     if path.name in known:
         return file_findings.NO_USER(file=file)
@@ -199,6 +203,8 @@ def _unused_script_finding(path: Path, module: ModuleConfig) -> Finding:
     free = [name for name in known if not (module.scripts / name).exists()]
     if close := get_close_matches(path.name.partition(".")[0].lower(), free, n=1, cutoff=0.8):
         return file_findings.MISNAMED(file=file, name=close[0])
+    if not module.has_one_owner and path.is_file() and _head(path).startswith((b"#!", b"\x7fELF")):
+        return None
     return file_findings.NEVER_RUNS(file=file, known=known)
 
 

@@ -177,7 +177,8 @@ def test_each_file_that_never_runs_is_named_with_the_reason(tmp_path):
         "module.toml": WEB,
         "bin/prestart": "#!/bin/sh\n# see notes\n. ./helpers\n",
         "bin/helpers": "python3 -c 'import tool'",
-        **dict.fromkeys(("bin/tool.py", "bin/notes", "bin/start_both.sh", "bin/Stop-Both", "bin/start_prim"), SCRIPT),
+        "bin/notes": "No program.",
+        **dict.fromkeys(("bin/tool.py", "bin/update", "bin/start_both.sh", "bin/Stop-Both", "bin/start_prim"), SCRIPT),
     }
     said = {one.partition(" ")[0]: one for one in reviewed(folder_with(tmp_path, files))[1]}
 
