@@ -8,20 +8,23 @@ modules/NAME.safe           a package
 
 from __future__ import annotations
 
+import os
 import shutil
-from collections.abc import Callable
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, replace
+from itertools import count
 from pathlib import Path
 
-from farmd.base.errors import writing
+from farmd.base.errors import reason, writing
 from farmd.base.files.durable import replace_file
-from farmd.base.files.user_tree import pinned_folder, staging_folder
+from farmd.base.files.user_tree import pinned_folder, replace_entries, staging_folder
 from farmd.base.terminal import printable
+from farmd.config.edit import Set, edit
 from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module import store
 from farmd.config.module.extend import affinity_of, extended, with_access_logs, with_affinity
-from farmd.config.module.folder import MODULES, check_name, load_any
+from farmd.config.module.folder import MODULES, check_name, load_any, load_modules
 from farmd.config.module.reader import MODULE_FILE
 from farmd.config.module.review import review
 from farmd.config.module.source import PACKAGE_SUFFIX, name_of, stage
@@ -61,11 +64,11 @@ class InForce:
         return cls(now["revision"], config, cluster_files.read(config))
 
 
-def export(now: InForce, folder: Path, *, replaces: bool) -> list[str]:
-    """Write the cluster's settings and modules, `now`, into `folder`, and return the modules' names.
+def export(now: InForce, folder: Path, *, replaces: bool) -> Path | None:
+    """Write the cluster's settings and modules, `now`, into `folder`. Raises FarmError.
 
-    An earlier export there is replaced only with `replaces`; otherwise FarmError is raised. Only the caller can read
-    the files, as on a node. A revision does not know which of them hold secrets.
+    Settings and modules that are there already need `replaces`. Those that differ are never deleted: they move to a
+    new folder below `folder`, which is returned. Only the caller can read the files, which may hold secrets.
     """
     if folder.resolve() == now.config.path.resolve().parent:
         raise cluster_folder.EXPORT_INTO_CONFIGURATION.error(folder=folder)
@@ -73,18 +76,14 @@ def export(now: InForce, folder: Path, *, replaces: bool) -> list[str]:
         raise cluster_folder.EXPORT_OVERWRITES.error(folder=folder)
     with (
         writing(folder, "Name a folder that you may write to"),
-        pinned_folder(folder, make=True) as top,
-        pinned_folder(folder / MODULES, make=True) as modules,
+        pinned_folder(folder / MODULES, make=True),
         # All is written before anything is replaced, so that a full disk leaves the folder as it was.
-        staging_folder(folder / MODULES) as staging,
+        staging_folder(folder) as staging,
     ):
         cluster_files.write_modules(now.files.modules, staging, 0o700)
-        replace_file(top / FARM_TOML, portable.for_folder(now.files.farm_toml).encode())
-        for old in _modules_in(modules):  # Other files there, such as a README, stay.
-            old.rename(staging / f"old-{old.name}")
-        for new in _modules_in(staging / MODULES):
-            new.rename(modules / new.name)
-    return [module.name for module in now.config.modules]
+        replace_file(staging / FARM_TOML, portable.for_folder(now.files.farm_toml).encode(), mode=0o600)
+        modules = {*_module_sources(folder / MODULES).values(), *(staging / MODULES).iterdir()}
+        return replace_entries(folder, staging, {Path(FARM_TOML), *(Path(MODULES, path.name) for path in modules)})
 
 
 @dataclass(slots=True)
@@ -93,11 +92,13 @@ class StagedFolder:
 
     config: FarmConfig
     files: ClusterFiles
+    written_farm_toml: str | None
+    """The folder's own farm.toml, if it has one."""
     lacking: list[str]
     """The cluster's modules that the folder does not have."""
-    later: list[str]
-    """Templates that can be planned only when the rest is in force."""
-    remarks: list[str] = field(default_factory=list)
+    unproven_proxies: list[ReadyOptions]
+    """The options of the proxies whose application is new, too."""
+    remarks: list[str]
 
 
 def stage_folder(folder: Path, now: InForce, staging: Path, plan: PlanModule, *, prunes: bool) -> StagedFolder:
@@ -106,7 +107,7 @@ def stage_folder(folder: Path, now: InForce, staging: Path, plan: PlanModule, *,
     Return them checked. `plan` turns a template into a module. With `prunes`, modules that `folder` lacks are left out.
     Raises FarmError, which names the place in `folder`.
     """
-    if not ((folder / FARM_TOML).exists() or (folder / MODULES).is_dir()):
+    if not (os.path.lexists(folder / FARM_TOML) or os.path.lexists(folder / MODULES)):
         raise cluster_folder.NOT_A_CLUSTER_FOLDER.error(folder=folder)
     remarks: list[str] = []
 
@@ -114,43 +115,43 @@ def stage_folder(folder: Path, now: InForce, staging: Path, plan: PlanModule, *,
         """Add `finding` and its remedy to the remarks."""
         remarks.append(printable(f"{finding.text}. {finding.remedy}."))
 
-    text = now.files.farm_toml
-    if (folder / FARM_TOML).exists():
+    text, written = now.files.farm_toml, None
+    if os.path.lexists(folder / FARM_TOML):
         written = read_text(folder / FARM_TOML)
         tables(written, folder / FARM_TOML)  # It names an error with its place.
         text = portable.for_cluster(written, text)
     (staging / FARM_TOML).write_text(with_own(text, read_text(now.config.path)))
     cluster_files.write_modules(now.files.modules, staging)
-    sources = _module_sources(folder / MODULES)
     existing = {module.name: module for module in now.config.modules}
+    sources = _module_sources(folder / MODULES, existing)
     lacking = sorted(existing.keys() - sources.keys())
     for name in lacking if prunes else ():
         shutil.rmtree(staging / MODULES / name)
-    later, has_new_mirror = [], False
+    unproven_proxies, new_mirrors = [], []
     for name, source in sources.items():
+        check_name(name)
         target = staging / MODULES / name
-        if not (source / TEMPLATE_FILE).exists():
+        if not os.path.lexists(source / TEMPLATE_FILE):
             shutil.rmtree(target, ignore_errors=True)
             with store.named_as(source, target):
                 stage(source, target, {}, warn)
             continue
         template = _template_in(source)
-        is_new_mirror = bool(template.nodes) and name not in existing
-        # A plan looks at the modules in force: for a free port, and for the application behind a proxy.
-        behind = template.to.partition(":")[0]
-        if (is_new_mirror and has_new_mirror) or (behind in sources and behind not in existing):
-            later.append(name)
-            continue
-        has_new_mirror |= is_new_mirror
-        remarks += _write_planned(template, source, target, existing.get(name), plan)
+        options = template.options
+        if (behind := template.to.partition(":")[0]) in sources and behind not in existing:
+            unproven_proxies.append(options)
+            options = replace(options, to_is_new=True)
+        new_mirrors += [target] if template.nodes and name not in existing else []
+        remarks += _write_planned(template, options, source, target, existing.get(name), plan)
     with store.named_as(folder, staging):
+        for target in reversed(new_mirrors):  # Their plans know only the ports of the modules in force.
+            _move_to_free_port(target, [*existing.values(), *load_modules(staging / FARM_TOML)])
         config = reader.load(staging / FARM_TOML)
         files = ClusterFiles(text, now.files.keys, dict(cluster_files.modules_in(staging / MODULES)))
-        for name in changed_modules(now.files, files):
-            if name in sources:
-                review(staging / MODULES / name, warn)
-                store.check_beside_others(config, staging / MODULES / name)
-    return StagedFolder(config, files, lacking, later, remarks)
+        for name in sorted(sources.keys() & changed_modules(now.files, files)):
+            review(staging / MODULES / name, warn)
+            store.check_beside_others(config, staging / MODULES / name)
+    return StagedFolder(config, files, written, lacking, unproven_proxies, remarks)
 
 
 def changed_modules(old: ClusterFiles, new: ClusterFiles) -> list[str]:
@@ -158,18 +159,35 @@ def changed_modules(old: ClusterFiles, new: ClusterFiles) -> list[str]:
     return sorted({path.partition("/")[0] for path, _ in old.modules.items() ^ new.modules.items()})
 
 
-def _modules_in(modules: Path) -> list[Path]:
-    """Return the sorted paths of the module folders and SafeKit packages in the folder `modules`."""
-    return [path for path in sorted(modules.glob("[!.]*")) if path.is_dir() or path.suffix == PACKAGE_SUFFIX]
+def _module_sources(modules: Path, expected: Collection[str] = ()) -> dict[str, Path]:
+    """Map each module's name to its folder or package in the folder `modules`. Other files, such as a README, are none.
 
-
-def _module_sources(modules: Path) -> dict[str, Path]:
-    """Map each module's name to its folder or package in `modules`. Raises FarmError for an invalid name."""
-    sources = {}
-    for path in _modules_in(modules):
-        check_name(name := name_of(path))
-        sources[name] = path
+    An entry that may be a module must never count as absent. So this raises FarmError if `modules` cannot be listed, a
+    name occurs twice, or an entry named like one of the `expected` modules is neither a folder nor a package.
+    """
+    try:
+        paths = sorted(modules.iterdir()) if os.path.lexists(modules) else []
+    except OSError as error:
+        raise cluster_folder.FOLDER_ENTRY_UNREAD.error(path=modules, cause=reason(error)) from error
+    sources: dict[str, Path] = {}
+    for path in (path for path in paths if not path.name.startswith(".")):
+        is_other_file = os.path.isfile(path) and path.suffix.lower() != PACKAGE_SUFFIX  # A broken link is not.
+        if not is_other_file and (other := sources.setdefault(name_of(path), path)) != path:
+            raise cluster_folder.FOLDER_NAME_TWICE.error(folder=path, other=other.name)
+    for path in paths:
+        if (name := path.name.partition(".")[0]) in expected and name not in sources:
+            raise cluster_folder.FOLDER_ENTRY_UNREAD.error(
+                path=path, cause="it is neither a folder nor a .safe package"
+            )
     return sources
+
+
+def _move_to_free_port(target: Path, modules: Sequence[ModuleConfig]) -> None:
+    """Give the planned mirror module in the folder `target` the next port, if another of `modules` has its own."""
+    ports = {module.name: module.pair.port for module in modules if module.pair}
+    if (planned := ports.pop(target.name)) in ports.values():
+        port = next(port for port in count(planned) if port not in ports.values())
+        (target / MODULE_FILE).write_text(edit(read_text(target / MODULE_FILE), Set(("mirror_port",), port)))
 
 
 def _template_in(source: Path) -> TemplateFile:
@@ -180,9 +198,14 @@ def _template_in(source: Path) -> TemplateFile:
 
 
 def _write_planned(
-    template: TemplateFile, source: Path, target: Path, existing: ModuleConfig | None, plan: PlanModule
+    template: TemplateFile,
+    options: ReadyOptions,
+    source: Path,
+    target: Path,
+    existing: ModuleConfig | None,
+    plan: PlanModule,
 ) -> list[str]:
-    """Have `plan` make a module from `template`, write its module.toml into `target`, and return the plan's notes.
+    """Have `plan` make a module from `template` and `options`, write it into `target`, and return the plan's notes.
 
     `source` is the template's folder. An `existing` module only gets the settings that it lacks, and an existing mirror
     module stays as it is. No notes are returned for a mirror, or if nothing changes. Raises FarmError if `template`
@@ -192,7 +215,7 @@ def _write_planned(
         raise cluster_folder.TEMPLATE_DIFFERS.error(file=source / TEMPLATE_FILE, module=existing.name, key=key)
     if existing is not None and existing.pair:
         return []  # A plan assumes a new mirror.
-    planned = plan(template.nodes[0] if template.nodes else None, template.template or source.name, template.options)
+    planned = plan(template.nodes[0] if template.nodes else None, template.template or source.name, options)
     text, before = planned["text"], ""
     if existing is not None:
         before = read_text(target / MODULE_FILE)

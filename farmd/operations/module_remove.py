@@ -33,7 +33,7 @@ from farmd.revisions.change_lock import has_majority
 _STOP_S = 60.0
 
 
-def remove_module(cluster: Clients, config: Path, module: str, operator: Operator) -> Steps[None]:
+def remove_module(cluster: Clients, config: Path, module: str, operator: Operator | None = None) -> Steps[None]:
     """Stop `module` and remove it from the cluster. Its files, which lie beside `config`, are set aside.
 
     An `operator` who is present must agree first. In a cluster that was set up by hand, only the local node is changed.
@@ -49,10 +49,10 @@ def remove_module(cluster: Clients, config: Path, module: str, operator: Operato
         raise MODULE_FOLDER_MISSING.error(module=module, folder=folder)
     answer = client.module(module)
     data, where = answer.data, "all nodes" if is_cluster else "this node"
-    if operator.is_present and not operator.yes:
+    if operator and operator.is_present and not operator.yes:
         operator.agree(f"This stops the application of {module} on {where}. Remove the module?")
     if is_cluster:
-        refuse_without_majority(module, client.status().data["members"])
+        refuse_removal(cluster, module)
         patient_client(cluster).compare_configuration(module=module, ask_all=True)
     before, then = _replica_status(client, module), ""
     advice_after_removal(data, before)  # Called only for its check: it raises Refused before the application stops.
@@ -97,6 +97,13 @@ def _removal_message(config: Path, module: str, then: str, had_rule: bool) -> st
     if had_rule:
         then += "\nThe [[rule]] for its port is taken out of farm.toml, so that clients do not reach two databases"
     return f"module {module} is removed; its settings and scripts are kept in {previous_version(config, module)}{then}"
+
+
+def refuse_removal(cluster: Clients, module: str) -> None:
+    """Raise Refused if `module` could be stopped but not removed, or if its removal would hide the newer replica."""
+    client = cluster.client()
+    refuse_without_majority(module, client.status().data["members"])
+    advice_after_removal(client.module(module).data, _replica_status(client, module))
 
 
 def refuse_without_majority(module: str, members: Sequence[MemberData]) -> None:

@@ -89,7 +89,8 @@ def _raw_module_files(folder: Path, left: float) -> Iterator[tuple[str, StoredFi
         left -= path.stat().st_size
         if left < 0:
             raise MODULES_TOO_LARGE.error(folder=folder, most_kib=MOST_BYTES >> 10)
-        yield str(path.relative_to(folder)), StoredFile(path.read_bytes(), os.access(path, os.X_OK))
+        # Not os.access, which denies every file on a file system that is mounted noexec.
+        yield str(path.relative_to(folder)), StoredFile(path.read_bytes(), bool(path.stat().st_mode & 0o111))
 
 
 def check(files: ClusterFiles, farm_toml: Path, own: str | None = None) -> FarmConfig:

@@ -107,6 +107,9 @@ def test_a_folder_that_nobody_confirms_is_undone_and_an_export_takes_it_back_too
     site.wait_healthy()
 
     site.run("node3", f"farmctl cluster export --force {FOLDER}")
+    (replaced,) = folder.glob(".replaced-*")
+    assert "Risky" in (replaced / "modules/nginx/module.toml").read_text()
+    shutil.rmtree(replaced)
     assert contents(folder) == contents(exported) | {"modules/README": "Ours."}
 
 

@@ -12,8 +12,9 @@ import errno
 import os
 import shutil
 import stat
+import time
 from collections.abc import Collection, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
@@ -119,3 +120,41 @@ def read_tree(top: Path, most_bytes: int, without: Collection[str] = ()) -> list
             raise OSError(error.errno, error.strerror, str(top / name)) from error
         entries.append(TreeEntry(name, mode & 0o777, data))
     return entries
+
+
+def replace_entries(folder: Path, staging: Path, names: Collection[Path]) -> Path | None:
+    """Make the entries `names`, relative to a person's `folder`, what they are in `staging`, or absent. Raises OSError.
+
+    Nothing is deleted. The entries that differ move to a new folder in `folder`, which git ignores and only the caller
+    can enter. Returns that folder, or None if no entry was in the way.
+    """
+    changed = sorted(name for name in names if not _is_same_tree(folder / name, staging / name))
+    displaced = [name for name in changed if os.path.lexists(folder / name)]
+    kept = folder / f".replaced-{time.strftime('%Y%m%d-%H%M%S')}-{os.urandom(2).hex()}"
+    with private_folder(real_path(folder) / kept.name) if displaced else nullcontext(kept) as aside:
+        if displaced:
+            (aside / ".gitignore").write_text("*\n")
+        for name in changed:
+            with pinned_folder(folder / name.parent) as parent:
+                if name in displaced:
+                    (aside / name.parent).mkdir(parents=True, exist_ok=True)
+                    (parent / name.name).rename(aside / name)
+                if (staging / name).exists():
+                    (staging / name).rename(parent / name.name)
+    return kept if displaced else None
+
+
+def _is_same_tree(path: Path, staged: Path) -> bool:
+    """Return whether a person's file or folder `path` has the same files as `staged`, and the same programs."""
+    if not staged.exists():
+        return False
+    wanted = {
+        file.relative_to(staged): (file.read_bytes(), file.stat().st_mode & stat.S_IXUSR)
+        for file in (staged, *staged.rglob("*"))
+        if file.is_file()
+    }
+    try:
+        entries = read_tree(path, sum(len(data) for data, _ in wanted.values()))
+    except OSError:
+        return False
+    return wanted == {name: (data, mode & stat.S_IXUSR) for name, mode, data in entries if data is not None}

@@ -75,10 +75,12 @@ def apply(
         raise FOLDER_USAGE.error()
     if file is not None and is_folder:
         from farmd.cli.module.install import terminal_operator
-        from farmd.operations.apply_folder import FolderOrder, apply_folder
+        from farmd.operations.apply_folder import ANSWER_S, apply_folder
+        from farmd.operations.folder_review import FolderRequest
 
-        order = FolderOrder(file, dry_run, prune, accept or (), confirm, alone)
-        session.follow(apply_folder(session, config, order, terminal_operator(session, yes)))
+        cluster, operator = session.patient(ANSWER_S), terminal_operator(session, yes)
+        request = FolderRequest(cluster, operator, file, dry_run, prune, tuple(accept or ()), confirm, alone)
+        session.follow(request.run(config, lambda order: apply_folder(session, config, order)))
     elif dry_run:
         _show_difference(session, file)
     else:
@@ -101,7 +103,9 @@ def _show_difference(session: Session, file: Path | None) -> None:
 def export(
     session: Session,
     folder: Annotated[Path, typer.Argument(metavar="DIR", readable=False)],
-    force: Annotated[bool, typer.Option("--force", help="Replace the farm.toml and the modules in DIR")] = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="Replace the farm.toml and the modules in DIR, and set those aside")
+    ] = False,
     config: ConfigOption = DEFAULT_CONFIG,
 ) -> None:
     """Write the cluster's settings and modules into a folder, for git and `farmctl apply DIR`.
@@ -111,8 +115,10 @@ def export(
     """
     from farmd.operations import cluster_folder
 
-    modules = cluster_folder.export(cluster_folder.InForce.read(session, config), folder, replaces=force)
-    session.done(f"{folder} has {listed(['farm.toml', *(f'modules/{name}' for name in modules)])}")
+    now = cluster_folder.InForce.read(session, config)
+    kept = cluster_folder.export(now, folder, replaces=force)
+    names = listed(["farm.toml", *(f"modules/{module.name}" for module in now.config.modules)])
+    session.done(f"{folder} has {names}{f'. What they have replaced is kept in {kept}' if kept else ''}")
 
 
 @verb(any_node=True)

@@ -22,7 +22,7 @@ FOLDER_USAGE = refusal(
     raises=BadRequest,
 )
 FOLDER_NOT_UNDONE = FOLDER_USAGE.variant(
-    text="--confirm undoes one revision, and this folder takes several, to remove or add {modules}",
+    text="--confirm undoes one revision, and this folder takes several, to remove {modules}",
     remedy="Apply that part without --confirm first",
 )
 FOLDER_NAMES_STRANGER = refusal(
@@ -37,6 +37,15 @@ FOLDER_MODULE_TWICE = refusal(
     "{folder}",
     "it has a template.toml beside other files",
     "Keep either the module's own files, or only template.toml",
+    raises=BadRequest,
+    runbook=_PAGE,
+)
+FOLDER_NAME_TWICE = FOLDER_MODULE_TWICE.variant(text="{other} is a module of the same name", remedy="Keep one of them")
+FOLDER_ENTRY_UNREAD = refusal(
+    "folder-entry-unread",
+    "{path}",
+    "it cannot be read: {cause}",
+    "Check the folder out completely. To remove a module, delete its entry and add --prune",
     raises=BadRequest,
     runbook=_PAGE,
 )

@@ -37,11 +37,24 @@ def files_in(folder: Path):
     return {str(path.relative_to(folder)): path.read_text() for path in folder.rglob("*") if path.is_file()}
 
 
-def test_it_replaces_the_modules_and_keeps_other_files(folder):
-    export(NOW, folder, replaces=True)
+def test_it_sets_aside_what_it_replaces_and_leaves_other_files(folder):
+    kept = export(NOW, folder, replaces=True)
 
     expected = {"farm.toml": NOW.files.farm_toml, "modules/README.md": "Ours.", "modules/db/module.toml": MODULE}
-    assert files_in(folder) == expected
+    aside = {name: text for name, text in BEFORE.items() if "README" not in name} | {".gitignore": "*\n"}
+    assert files_in(folder) == expected | {f"{kept.name}/{name}": text for name, text in aside.items()}
+    assert kept.stat().st_mode & 0o777 == 0o700
+
+
+def test_a_second_export_sets_aside_only_a_module_that_a_person_has_touched(folder):
+    export(NOW, folder, replaces=True)
+    assert export(NOW, folder, replaces=True) is None
+    (folder / "modules/db/notes.txt").write_text("Not applied yet.")
+
+    kept = export(NOW, folder, replaces=True)
+
+    assert files_in(kept / "modules") == {"db/module.toml": MODULE, "db/notes.txt": "Not applied yet."}
+    assert not (kept / "farm.toml").exists()
 
 
 def test_a_write_that_fails_leaves_the_folder_as_it_was(folder):

@@ -1,0 +1,145 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The part of `farmctl apply DIR` that needs the person: reads the folder, has all of it checked, and asks."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import TypeVar
+
+from farmd.base.envelope import envelope
+from farmd.base.errors import Refused
+from farmd.base.phrases import listed
+from farmd.config.module.values import PairConfig
+from farmd.findings.catalogue.cluster_folder import FIRST_PRIMARY_LOSES_DATA, FOLDER_NOT_UNDONE
+from farmd.findings.catalogue.module_commands import MIRROR_PORT_CLOSED
+from farmd.model.answers import PlanData
+from farmd.model.module_options import ReadyOptions
+from farmd.operations import apply_folder
+from farmd.operations.apply_folder import FolderOrder, despite_restarts
+from farmd.operations.change import patient_client
+from farmd.operations.clients import Clients
+from farmd.operations.cluster_folder import InForce, StagedFolder, changed_modules, stage_folder
+from farmd.operations.operator import Operator
+from farmd.operations.progress import Progress, Steps, warnings_of
+from farmd.revisions.files import FARM_TOML
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class FolderRequest:
+    """A person's request to apply a cluster folder. `accept` is for the first publication."""
+
+    cluster: Clients
+    operator: Operator
+    folder: Path
+    is_dry_run: bool = False
+    prunes: bool = False
+    accept: tuple[str, ...] = ()
+    confirm_s: int = 0
+    alone: bool = False
+
+    def run(self, farm_toml: Path, carry_out: Callable[[FolderOrder], Steps[object]]) -> Steps[None]:
+        """Check the folder on all nodes, show the difference, ask the operator, and have `carry_out` make the change.
+
+        `farm_toml` is the path of this node's file. A dry run ends after the difference.
+        """
+        now = apply_folder.read_in_force(self.cluster, farm_toml)
+        with tempfile.TemporaryDirectory(prefix="farmctl-") as staging:
+            staged = stage_folder(self.folder, now, Path(staging), self._plan, prunes=self.prunes)
+            order = self._order(now, staged)
+            if difference := (yield from self._check(now, staged, order)):
+                yield from warnings_of("files", staged.remarks)
+                yield Progress("difference", difference, kind="result")
+            if not self.is_dry_run:
+                self._ask(staged, order)
+        revision, text = now.revision, "the folder is in force" if difference else "nothing to change"
+        if self.is_dry_run:
+            text = "this is what would change" if difference else "nothing would change"
+        for step in carry_out(order) if difference and not self.is_dry_run else ():
+            revision = step.values.get("revision", revision)
+            if step.step != "in-force":
+                yield apply_folder.as_progress(step)
+            elif self.confirm_s:
+                text = step.text  # It says how long is left.
+        if kept := [] if self.prunes else staged.lacking:
+            remark = f"the folder lacks {listed(kept)}, which the cluster keeps. To remove modules, add --prune"
+            yield Progress("kept", remark, values={"modules": kept}, kind="remark")
+        data = {"revision": revision, "text": text, "difference": difference, "later": []}
+        answer = envelope("Change", data | {"changed": bool(difference), "kept": kept})
+        yield Progress("done", text, outcome="done", kind="result", answer=answer)
+
+    def _order(self, now: InForce, staged: StagedFolder) -> FolderOrder:
+        """Return the order that turns the files in force, `now`, into the `staged` ones."""
+        config, changed = staged.config, changed_modules(now.files, staged.files)
+        modules = [module for module in config.modules if module.name in changed]
+        mirrored = [module.name for module in now.config.modules if module.pair]
+        files = staged.files.encode()["modules"]
+        order = FolderOrder(
+            staged.written_farm_toml,
+            modules={path: file for path, file in files.items() if path.partition("/")[0] in changed},
+            changes=tuple(module.name for module in sorted(modules, key=lambda module: bool(module.proxy))),
+            publisher=(config.me if config.me in config.nodes else config.nodes[0]).name,
+            removes=tuple(staged.lacking) if self.prunes else (),
+            first_primaries={new.name: new.pair.nodes[0] for new in modules if new.pair and new.name not in mirrored},
+            unproven_proxies=tuple(staged.unproven_proxies),
+        )
+        return replace(order, accept=self.accept, confirm_s=self.confirm_s, alone=self.alone)
+
+    def _check(self, now: InForce, staged: StagedFolder, order: FolderOrder) -> Steps[str]:
+        """Have all nodes check `order`, and return what it changes and disturbs; "" if nothing. Raises FarmError."""
+        if order.confirm_s and order.removes:
+            raise FOLDER_NOT_UNDONE.error(modules=order.removes)
+        parts = []
+        if staged.files != now.files:
+            wanted = apply_folder.wanted_files(now, order, (FARM_TOML, *order.changes), order.removes)
+            parts.append(patient_client(self.cluster).compare_configuration(**wanted).data["difference"])
+            for module in staged.config.modules:
+                if module.pair and module.name in order.first_primaries:
+                    parts.append(self._examine_mirror(module.name, module.pair))
+            apply_folder.check_order(self.cluster, now, order)
+        publisher = self.cluster.on(None if order.publisher == now.config.me.name else order.publisher)
+        shared = [shared.path for shared in staged.config.shared]
+        known_within_s = apply_folder.ANSWER_S if staged.files == now.files else 0
+        if paths := (yield from apply_folder.unpublished_paths(publisher, shared, known_within_s)):
+            parts.append(f"{order.publisher} publishes the first version of {listed(paths)}")
+        return "\n\n".join(filter(None, parts))
+
+    def _ask(self, staged: StagedFolder, order: FolderOrder) -> None:
+        """Ask the operator all that `order` needs: consent to its removals, and to the ports of its modules."""
+        if order.removes and self.operator.is_present and not self.operator.yes:
+            self.operator.agree(f"This stops and removes {listed(order.removes)} on all nodes. Go on?")
+        for name in order.changes:
+            self.operator.offer_module_ports(staged.config.path, name)
+
+    def _plan(self, node: str | None, template: str, wanted: ReadyOptions) -> PlanData:
+        """Ask `node` (None: this node) to plan a module from `template` with the options `wanted`."""
+        return self._with_open_ports(lambda: self.cluster.on(node).client().plan_module(template, wanted).data)
+
+    def _with_open_ports(self, call: Callable[[], T]) -> T:
+        """Return the result of `call`. If a mirror's port is closed, offer to open it, and call again."""
+        try:
+            return despite_restarts(call)
+        except Refused as error:
+            if self.is_dry_run or not MIRROR_PORT_CLOSED.matches(error):
+                raise
+            self.operator.offer_mirror_port(error.values["nodes"], error.values["mirror_port"])
+        return call()
+
+    def _examine_mirror(self, name: str, pair: PairConfig) -> str:
+        """Return a note on what starting the new mirror `name` does to both nodes.
+
+        Raises Refused if the wrong node's data might win.
+        """
+        first, standby = pair.nodes
+        client = self.cluster.on(first).client()
+        examination = self._with_open_ports(lambda: client.examine_mirror(pair.directories, standby, pair.port).data)
+        if examination["loses"]:
+            raise FIRST_PRIMARY_LOSES_DATA.error(module=name, first=first, cause=examination["loses"])
+        note = f"{first} becomes the first primary of {name}. {examination['note']}"
+        if pair.backup:
+            note += f". It makes no backup until its data are in place and you run `farmctl recover --restored {name}`"
+        return note
