@@ -12,7 +12,9 @@ from farmd.findings.catalogue.accounts import (
     ACCOUNT_OF_OTHER_KIND,
     LAST_ADMIN,
     NO_SUCH_USER,
+    NOT_AN_APPLICATION,
     NOT_A_USER_NAME,
+    TOKEN_OF_APPLICATION,
     USERS_UNREADABLE,
 )
 from farmd.model.runtime.callers import AccessRole
@@ -20,8 +22,29 @@ from farmd.model.runtime.callers import AccessRole
 TOKEN = "sha256:"
 """How the secret of a program begins."""
 _NAME = re.compile(r"[a-z0-9][a-z0-9._@-]{0,63}")
+_LIMITS = re.compile(r" expires=(\d{1,12}) application=(\S*)\Z")
 _REMOVAL = 1_000_000_000
 """A removal raises the revision to the next multiple of this. So it outranks all changes that did not know of it."""
+
+
+@dataclass(frozen=True, slots=True)
+class TokenLimits:
+    """What restricts a program's token, besides the role of its account.
+
+    The limits are stored behind the token's hash. Release 43bfc5d9 compares that whole text with a hash, so it carries
+    such an account along, and never accepts its token.
+    """
+
+    application: str = ""
+    """The token may deploy this application, and do nothing else. Its account's role does not count."""
+    expires_s: int = 0
+    """Seconds since 1970; 0 for never."""
+
+    def as_suffix(self) -> str:
+        """Return the text that follows the hash; "" without limits. Raises BadRequest for a bad application's name."""
+        if self.application and not _NAME.fullmatch(self.application):
+            raise NOT_AN_APPLICATION.error(text=repr(self.application))
+        return f" expires={self.expires_s} application={self.application}" if self != TokenLimits() else ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +73,12 @@ class Account:
         """Whether the account belongs to a program, which has a token instead of a password."""
         return self.secret.startswith(TOKEN)
 
+    @property
+    def limits(self) -> TokenLimits:
+        """The limits of a program's token. A person has none."""
+        match = _LIMITS.search(self.secret)
+        return TokenLimits(match[2], int(match[1])) if match else TokenLimits()
+
 
 Accounts = Mapping[str, Account]
 
@@ -59,7 +88,7 @@ def with_account(accounts: Accounts, name: str, role: AccessRole | None, secret:
 
     `secret` is the hash of a password or token. A `role` or `secret` of None keeps the old value; a new account needs
     both. Raises BadRequest, NotFound or Refused: for a bad name, an unknown account, a change between person and
-    program, or if no administrator would be left.
+    program, a role for an application's token, or if no administrator would be left.
     """
     if not _NAME.fullmatch(name):
         raise NOT_A_USER_NAME.error(text=repr(name))
@@ -72,6 +101,8 @@ def with_account(accounts: Accounts, name: str, role: AccessRole | None, secret:
     if new.is_program != old.is_program:
         kind, secret_kind = ("program", "token") if old.is_program else ("person", "password")
         raise ACCOUNT_OF_OTHER_KIND.error(name=name, kind=kind, secret=secret_kind)
+    if new.limits.application and new.role is not AccessRole.MONITOR:
+        raise TOKEN_OF_APPLICATION.error(name=name, application=new.limits.application)
     return _require_admin(accounts, dict(accounts) | {name: new})
 
 

@@ -10,8 +10,10 @@ from dataclasses import replace
 from farmd.access import passes, secrets
 from farmd.access.accounts import Account, Accounts
 from farmd.access.passes import LoginSession
+from farmd.base.clock import utc_of_s
 from farmd.config.farm.keyring import KeyRing
 from farmd.findings.catalogue.accounts import (
+    API_TOKEN_EXPIRED,
     API_TOKEN_INVALID,
     NO_ACCOUNT_FOR_LOGIN,
     PASS_UNCHECKABLE,
@@ -117,8 +119,13 @@ class Authenticator:
         """Return the caller for a program's API token `text`, written NAME.TOKEN. NotPermitted if it is invalid."""
         name, _, token = text.rpartition(".")
         account = self.accounts.get(name)
-        if account is None or not account.is_there or not secrets.is_token(token, account.secret):
+        if account is None or not account.is_there or not secrets.is_token(token, account.secret, account.limits):
             raise API_TOKEN_INVALID.error()
+        limits = account.limits
+        if limits.expires_s and time.time() >= limits.expires_s:
+            raise API_TOKEN_EXPIRED.error(name=account.name, at=utc_of_s(limits.expires_s, "seconds"))
+        if limits.application:
+            return Caller(account.name, AccessRole.NOBODY, limits.application)
         return Caller(account.name, account.role)
 
 

@@ -8,7 +8,7 @@ import hmac
 import os
 import secrets
 
-from farmd.access.accounts import TOKEN
+from farmd.access.accounts import TOKEN, TokenLimits
 from farmd.findings.catalogue.accounts import PASSWORD_TOO_SHORT
 
 MIN_LENGTH = 10
@@ -50,12 +50,20 @@ def new_password() -> str:
     return "-".join("".join(secrets.choice(letters) for _ in range(4)) for _ in range(4))
 
 
-def new_token() -> tuple[str, str]:
-    """Generate an API token for a program, and return it together with the hash to store."""
+def new_token(limits: TokenLimits | None = None) -> tuple[str, str]:
+    """Generate an API token for a program, and return it together with the hash and `limits` to store."""
     token = secrets.token_urlsafe(_TOKEN_BYTES)
-    return token, TOKEN + hashlib.sha256(token.encode()).hexdigest()
+    return token, _hash_token(token, limits or TokenLimits())
 
 
-def is_token(token: str, kept: str) -> bool:
-    """Return whether the API `token` matches the stored hash `kept`."""
-    return hmac.compare_digest(TOKEN + hashlib.sha256(token.encode()).hexdigest(), kept)
+def is_token(token: str, kept: str, limits: TokenLimits | None = None) -> bool:
+    """Return whether the API `token` with these `limits` matches the stored text `kept`.
+
+    A token with limits that this release does not know matches nothing.
+    """
+    return hmac.compare_digest(_hash_token(token, limits or TokenLimits()).encode(), kept.encode())
+
+
+def _hash_token(token: str, limits: TokenLimits) -> str:
+    """Return the text that is stored for `token`: its hash, followed by its `limits`."""
+    return TOKEN + hashlib.sha256(token.encode()).hexdigest() + limits.as_suffix()

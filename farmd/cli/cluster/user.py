@@ -30,7 +30,11 @@ _MOST_BYTES = 4096
 def list_users(session: Session) -> None:
     """List people and programs with their roles."""
     answer = session.client().users()
-    rows = [(user["name"], user["role"], "program" if user["program"] else "person") for user in answer.data["users"]]
+    rows = []
+    for user in answer.data["users"]:
+        rights = f"deploys {user['application']}" if user.get("application") else user["role"]
+        kind = "program" if user["program"] else "person"
+        rows.append((user["name"], rights, f"{kind}, until {user['expires']}" if user.get("expires") else kind))
     session.print_answer(answer, table(("NAME", "ROLE", "KIND"), rows))
     if not rows:
         print_note("farmctl: there is no account yet. Make one with `farmctl user add NAME`")
@@ -63,14 +67,31 @@ def role(
 
 
 @verb(any_node=True)
-def token(session: Session, name: UserArgument, role: RoleOption = None) -> None:
+def token(
+    session: Session,
+    name: UserArgument,
+    role: RoleOption = None,
+    app: Annotated[
+        str, typer.Option("--app", metavar="APP", help="It may only deploy this application", show_default=False)
+    ] = "",
+    expires: Annotated[
+        str | None,
+        typer.Option("--expires", metavar="DURATION", help="Such as 12h or 30d  [default: never; with --app 90d]"),
+    ] = None,
+) -> None:
     """Make a token with which a program may use the API. It is shown only now, and replaces an older one.
 
-    Without --role, a new account is a monitor, and an existing one keeps its role.
+    Without --role, a new account is a monitor, and an existing one keeps its role or its application.
     """
-    existing_role = _current_role(session, name)
-    answer = session.client().set_user(name, role=role or existing_role or AccessRole.MONITOR, token=True)
+    settings: dict[str, Any] = {"application": app} if app else {}
+    if expires is not None:
+        settings["expires_seconds"] = _parse_expiry(expires)
+    chosen_role = role if app else role or _current_role(session, name) or AccessRole.MONITOR
+    answer = session.client().set_user(name, role=chosen_role, token=True, **settings)
     session.print_answer(answer, f"Authorization: Bearer {answer.data['token']}")
+    if answer.data.get("expires") and not session.json:
+        rights = f"may deploy {answer.data['application']}" if answer.data["application"] else "works"
+        print_note(f"farmctl: the token {rights} until {answer.data['expires']}")
 
 
 @verb(any_node=True)
@@ -82,6 +103,16 @@ def remove(session: Session, name: UserArgument) -> None:
 def _current_role(session: Session, name: str) -> str:
     """Return the role of the account `name`, or "" if there is no such account."""
     return next((user["role"] for user in session.client().users().data["users"] if user["name"] == name), "")
+
+
+def _parse_expiry(text: str) -> int:
+    """Parse the value of `--expires` into seconds. A bare number counts days. Raises a usage error."""
+    from farmd.config.durations import parse_seconds
+
+    try:
+        return int(parse_seconds(text, "d" if text.isdecimal() else "s"))
+    except ValueError as error:
+        raise typer.BadParameter(f"it {error}", param_hint="--expires") from error
 
 
 def _piped_password() -> str:

@@ -21,8 +21,8 @@ from farmd.access.tries import LoginTries
 from farmd.base.errors import FarmError, reason, writing
 from farmd.base.files.durable import replace_file
 from farmd.base.net.codec import to_json
-from farmd.daemon.admin.users import AccountsBody
 from farmd.daemon.runtime.controller import Controller, EmitEvent
+from farmd.daemon.runtime.merged_list import ListBody
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.admin import LOGIN_FROM_ELSEWHERE, NO_OPENID_PROVIDER
@@ -107,14 +107,14 @@ class OpenIdRoutes(Controller):
 
     async def _exchange_ownerships(self, known: Ownerships) -> Ownerships:
         """Send the account ownerships `known` to all nodes, merge theirs in, and store and return the result."""
-        body = to_json(AccountsBody(owners.render(known)))
+        body = to_json(ListBody(owners.render(known)))
         for answer in (await self._nodes.call_all("POST", "/v1/openid/owners", body, within_s=_ANSWER_S)).values():
             if not isinstance(answer, FarmError):
                 with suppress(ValueError):
                     known |= owners.parse(answer.data["text"])
         return await self._store_ownerships(known)
 
-    async def _take(self, body: AccountsBody) -> Mapping[str, Any]:
+    async def _take(self, body: ListBody) -> Mapping[str, Any]:
         """Add another node's list of the accounts' owners to this node's, and return the result."""
         try:
             received = owners.parse(body.text)

@@ -8,49 +8,39 @@ import random
 import time
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from starlette.requests import Request
 
 from farmd.access import accounts, secrets
-from farmd.access.accounts import Accounts
+from farmd.access.accounts import Account, Accounts, TokenLimits
 from farmd.access.authenticator import Authenticator, token_text
 from farmd.access.tries import FailedLogins, LoginTries
-from farmd.base.errors import BadRequest, FarmError, reason, writing
-from farmd.base.files.durable import replace_file
-from farmd.base.net.codec import to_json
+from farmd.base.clock import utc_of_s
+from farmd.base.errors import BadRequest, FarmError, reason
+from farmd.config.durations import MAX_S
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
+from farmd.daemon.runtime.merged_list import COMPARE_S, ListBody, MergedList
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.admin import NO_SESSION, WRONG_PASSWORD
-from farmd.findings.catalogue.api import NOT_A_ROLE, VALUE_MISSING
+from farmd.findings.catalogue.api import NOT_A_ROLE, OUT_OF_RANGE, VALUE_MISSING
 from farmd.model.answers import Operation
 from farmd.model.runtime.callers import AccessRole
 
 FILE = "accounts.json"
 _WRONG_S = 0.2
 _LONGEST_ADDRESS = 64
-_MOST_BYTES = 1 << 20
-"""Largest list of accounts. It is large because removed accounts stay in it, so that all nodes learn of removals."""
-_COMPARE_S = 30.0
-"""How often a node asks another one for changes that it missed."""
-
-
-@dataclass(frozen=True, slots=True)
-class AccountsBody:
-    """Another node's list of accounts."""
-
-    MOST_BYTES = _MOST_BYTES
-    text: str
+_TOKEN_S = 90 * 86400
+"""How long an application's token lasts by default."""
 
 
 class Users(Controller):
     """Answers logins and manages accounts. A change is on disk before the caller or a peer learns of it."""
 
     name = "people"
-    every_s = _COMPARE_S
+    every_s = COMPARE_S
 
     def __init__(self, folder: Path, guard: Authenticator, nodes: ClusterNodes, emit: EmitEvent) -> None:
         """Declare the routes, and load the accounts from their file in `folder` into the authenticator `guard`.
@@ -69,19 +59,17 @@ class Users(Controller):
             ApiRoute("/v1/accounts", "Accounts", self._give, "GET", admin),
             ApiRoute("/v1/accounts", "Operation", self._take, "POST", admin, is_command=False),
         )
-        self._file = folder / FILE
+        self._accounts = MergedList(folder / FILE, "/v1/accounts", accounts, nodes, self._use_accounts)
         self._guard = guard
         self._nodes = nodes
-        self._tries, self._saving = LoginTries(), asyncio.Lock()
+        self._tries = LoginTries()
         self._one_at_a_time = asyncio.Lock()
         self._failed_logins = FailedLogins()
         try:
-            self._guard.accounts = accounts.parse(self._file.read_text())
-        except FileNotFoundError:
-            pass
+            self._accounts.load()
         except (OSError, ValueError, BadRequest) as error:
             # The node still serves clients, and fetches the list from a peer.
-            self._emit("users.unreadable", f"{self._file} cannot be read: {reason(error)}")
+            self._emit("users.unreadable", f"{folder / FILE} cannot be read: {reason(error)}")
 
     async def step(self) -> StepResult:
         """Fetch a random other node's accounts and merge them in, and log the failed logins that are due.
@@ -91,9 +79,8 @@ class Users(Controller):
         self._emit_failed_logins()
         if others := self._nodes.others:
             with suppress(FarmError, OSError):
-                answer = await self._nodes.call(random.choice(others), "GET", "/v1/accounts")
-                await self._merge_accounts(accounts.parse(answer.data["text"]))
-        return StepResult(again_s=_COMPARE_S * random.uniform(0.5, 1.5))
+                await self._accounts.fetch(random.choice(others))
+        return StepResult(again_s=COMPARE_S * random.uniform(0.5, 1.5))
 
     async def _log_in(
         self, request: Request, *, name: str | None = None, password: str | None = None, ticket: str | None = None
@@ -144,57 +131,76 @@ class Users(Controller):
         return {"ticket": self._guard.ticket(credential, request.headers.get("farmd-client", ""))}
 
     async def _list(self) -> Mapping[str, Any]:
-        """Return the name and role of each account."""
-        existing = [account for account in self._guard.accounts.values() if account.is_there]
-        return {
-            "users": [
-                {"name": account.name, "role": account.role, "program": account.is_program} for account in existing
-            ]
-        }
+        """Return the name, role and limits of each account."""
+        return {"users": [_described(account) for account in self._guard.accounts.values() if account.is_there]}
 
     async def _change(
-        self, user: str, *, role: str | None = None, password: str | None = None, token: bool = False
+        self,
+        user: str,
+        *,
+        role: str | None = None,
+        password: str | None = None,
+        token: bool = False,
+        application: str = "",
+        expires_seconds: int | None = None,
     ) -> Mapping[str, Any]:
-        """Add an account, or give it another role, password or token."""
+        """Add an account, or give it another role, password or token.
+
+        A token may be only for deploying one `application`, and may expire. An application's token always does.
+        """
         if role is not None and role not in tuple(AccessRole)[1:]:
             raise NOT_A_ROLE.error(word=repr(role), known=tuple(AccessRole)[1:])
+        if expires_seconds is not None and not 0 < expires_seconds <= MAX_S:
+            raise OUT_OF_RANGE.error(name="expires_seconds", text=expires_seconds, span="time of up to ten years")
+        if (application or expires_seconds) and (password is not None or not token):
+            raise VALUE_MISSING.error(name="token", expected="true value")
         new_token, secret = "", None
         if password is not None:
             secret = await asyncio.to_thread(secrets.hash_password, password)
         elif token:
-            new_token, secret = secrets.new_token()
-        await self._save_and_broadcast(
+            if not application and user in self._guard.accounts:
+                application = self._guard.accounts[user].limits.application
+            lasts_s = expires_seconds or (_TOKEN_S if application else 0)
+            limits = TokenLimits(application, int(time.time()) + lasts_s if lasts_s else 0)
+            new_token, secret = secrets.new_token(limits)
+            role = role or (AccessRole.MONITOR if application else None)
+        await self._accounts.publish(
             accounts.with_account(self._guard.accounts, user, AccessRole(role) if role else None, secret)
         )
         account = self._guard.accounts[user]
-        self._emit("user.changed", f"{user} may use the cluster, with the role {account.role}", {"user": user})
-        return {"name": user, "role": account.role, "token": token_text(user, new_token) if new_token else ""}
+        rights = f"use the cluster, with the role {account.role}"
+        if account.limits.application:
+            rights = f"deploy {account.limits.application}"
+        self._emit("user.changed", f"{user} may {rights}", {"user": user})
+        return _described(account) | {"token": token_text(user, new_token) if new_token else ""}
 
     async def _remove(self, user: str) -> Operation:
         """Remove an account from all nodes, which ends its sessions."""
-        await self._save_and_broadcast(accounts.without_account(self._guard.accounts, user))
+        await self._accounts.publish(accounts.without_account(self._guard.accounts, user))
         self._emit("user.removed", f"{user} may not use the cluster any more", {"user": user})
         return Operation(accepted=True, text=f"{user} may not log in any more; open sessions have ended")
 
     async def _give(self) -> Mapping[str, Any]:
         """Return this node's serialized list of accounts, for another node to merge."""
-        return {"text": accounts.render(self._guard.accounts)}
+        return self._accounts.as_answer()
 
-    async def _take(self, body: AccountsBody) -> Operation:
+    async def _take(self, body: ListBody) -> Operation:
         """Merge the list of accounts that another node sends after a change."""
-        received = accounts.parse(body.text)
-        await self._merge_accounts(received)
+        await self._accounts.take(body)
         return Operation(accepted=True, text="the list of users is up to date")
 
-    async def _save_and_broadcast(self, new: Accounts) -> None:
-        """Save the accounts `new` and send them to the other nodes. A node that is down fetches them later."""
-        await self._merge_accounts(new)
-        await self._nodes.call_all("POST", "/v1/accounts", to_json(AccountsBody(accounts.render(new))))
+    def _use_accounts(self, stored: Accounts) -> None:
+        """Let the `stored` accounts decide who may use this node."""
+        self._guard.accounts = stored
 
-    async def _merge_accounts(self, other: Accounts) -> None:
-        """Merge the accounts `other` into this node's list. The result takes effect only once it is on the disk."""
-        async with self._saving:
-            if (merged := accounts.merged(self._guard.accounts, other)) != self._guard.accounts:
-                with writing(self._file, "Make room there"):
-                    await asyncio.to_thread(replace_file, self._file, accounts.render(merged).encode())
-                self._guard.accounts = merged
+
+def _described(account: Account) -> dict[str, Any]:
+    """Return `account` as the API shows it, without its secret."""
+    limits = account.limits
+    return {
+        "name": account.name,
+        "role": account.role,
+        "program": account.is_program,
+        "application": limits.application or None,
+        "expires": utc_of_s(limits.expires_s, "seconds") if limits.expires_s else None,
+    }

@@ -35,6 +35,7 @@ from farmd.daemon.api.openapi import describe
 from farmd.daemon.runtime.controller import EmitEvent
 from farmd.daemon.runtime.events import command_context
 from farmd.daemon.runtime.routes import ApiRoute, NoBody, Query
+from farmd.findings.catalogue.accounts import TOKEN_ONLY_DEPLOYS
 from farmd.findings.catalogue.api import (
     ALONE_NEEDS_ADMIN,
     BODY_WITHOUT_LENGTH,
@@ -192,7 +193,10 @@ class _Api:
                 request
             ):  # The body is read only if the caller has a pass.
                 raise PASS_FOR_ANOTHER_REQUEST.error()
-            if not caller.role.may(path.role):
+            if caller.application:
+                if not path.takes_deploy_tokens or request.path_params["application"] != caller.application:
+                    raise TOKEN_ONLY_DEPLOYS.error(application=caller.application)
+            elif not caller.role.may(path.role):
                 raise ROLE_TOO_LOW.error(
                     method=request.method, path=request.url.path, caller=caller.name, remedy=remedy
                 )

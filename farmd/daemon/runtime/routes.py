@@ -162,6 +162,8 @@ class ApiRoute:
     """The least role that may call it; None: `monitor` for a GET, else `admin`."""
     is_command: bool = True
     """Whether a call other than GET is logged with its caller. False for frequent calls, such as those of scripts."""
+    takes_deploy_tokens: bool = False
+    """Whether a token for the application that the path names may call it, too. No other route takes such a token."""
 
     @property
     def body(self) -> type | None:

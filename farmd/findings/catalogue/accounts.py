@@ -76,6 +76,21 @@ API_TOKEN_INVALID = refusal(
     "Make another one with `farmctl user token`",
     raises=NotPermitted,
 )
+API_TOKEN_EXPIRED = API_TOKEN_INVALID.variant(
+    text="it has expired at {at}", remedy="Make another one with `farmctl user token {name}`"
+)
+TOKEN_ONLY_DEPLOYS = refusal(
+    "token-only-deploys",
+    "your token",
+    "it may only deploy the application {application}",
+    "Use another token, or farmctl on a node",
+    raises=NotPermitted,
+)
+TOKEN_OF_APPLICATION = ACCOUNT_OF_OTHER_KIND.variant(
+    text="a token that may only deploy {application} has no role",
+    remedy="Leave the role out. For a token with a role, choose another name, or first run `farmctl user remove {name}`",
+)
+NOT_AN_APPLICATION = NOT_A_USER_NAME.variant(about="application", remedy="Give the `name` from its farm-app.toml")
 SESSION_INVALID = refusal(
     "session-invalid", "your session", "it is not valid any more", "Log in again", raises=NotPermitted
 )

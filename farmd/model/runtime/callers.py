@@ -33,6 +33,8 @@ class Caller:
 
     name: str
     role: AccessRole
+    application: str = ""
+    """The one application that the caller may deploy. Such a caller has the role `nobody`."""
 
     @property
     def account(self) -> str:

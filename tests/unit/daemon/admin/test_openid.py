@@ -28,7 +28,7 @@ from farmd.access.authenticator import Authenticator
 from farmd.base.errors import ConfigError, NotFound, NotPermitted
 from farmd.base.net.httpd import HttpServer
 from farmd.daemon.admin.openid import OpenIdRoutes
-from farmd.daemon.admin.users import AccountsBody
+from farmd.daemon.runtime.merged_list import ListBody
 from farmd.joining import certificates
 from farmd.model.runtime.callers import AccessRole
 from tests.unit.console.browsing import Site
@@ -172,7 +172,7 @@ async def test_a_node_that_was_away_asks_the_others_whose_account_it_is(tmp_path
 
     class Nodes:
         async def call_all(self, method, path, body, **_):
-            answers = [await desk._take(AccountsBody(**body)) for desk in reachable]
+            answers = [await desk._take(ListBody(**body)) for desk in reachable]
             return {"old": NotFound(path, "", "")} | {n: SimpleNamespace(data=one) for n, one in enumerate(answers)}
 
     one, two = (OpenIdRoutes(tmp_path, Path(mkdtemp(dir=tmp_path)), guard, Nodes(), print) for _ in range(2))
