@@ -7,7 +7,7 @@ import asyncio
 import json
 import os
 import time
-from collections.abc import Mapping
+from collections.abc import AsyncIterable, Mapping
 from pathlib import Path
 
 from starlette.requests import Request
@@ -41,13 +41,21 @@ class Farmd:
     def __init__(self, socket: Path) -> None:
         self._socket = socket
 
-    async def ask(self, method: str, target: str, headers: Mapping[str, str], body: bytes = b"") -> HttpAnswer:
+    async def ask(
+        self,
+        method: str,
+        target: str,
+        headers: Mapping[str, str],
+        body: bytes | AsyncIterable[bytes] = b"",
+        *,
+        within_s: float = _ANSWER_S,
+    ) -> HttpAnswer:
         """Send one HTTP request to farmd, and return its answer; a 503 or 504 error if farmd does not answer."""
         try:
-            async with asyncio.timeout(_ANSWER_S):
+            async with asyncio.timeout(within_s):
                 return await exchange(await self._connect(), method, target, headers, body)
         except TimeoutError:
-            return _error_answer(504, OWN_FARMD_TIMED_OUT, within_s=_ANSWER_S)
+            return _error_answer(504, OWN_FARMD_TIMED_OUT, within_s=within_s)
         except OSError:
             return _error_answer(503, OWN_FARMD_SILENT)
 
@@ -70,12 +78,19 @@ class Farmd:
                     return PlainTextResponse("too long\n", 413)
         except TimeoutError:
             return PlainTextResponse("too slow\n", 408)
-        headers = {name: request.headers[name] for name in _HEADERS if name in request.headers}
-        if request.client is not None:
-            headers["farmd-client"] = request.client.host
-        asked = request.scope["query_string"].decode("ascii")
-        query = f"?{asked}" if asked else ""
-        # Use the raw path: a name in it may contain a slash, written as %2F.
-        path = request.scope["raw_path"].decode("ascii")
-        answer = await self.ask(request.method, path + query, headers, body)
+        answer = await self.ask(request.method, raw_target(request), passed_headers(request), body)
         return Response(answer.body, answer.status, media_type="application/json")
+
+
+def passed_headers(request: Request) -> dict[str, str]:
+    """Return the headers of `request` that farmd gets, and one with the client's address."""
+    headers = {name: request.headers[name] for name in _HEADERS if name in request.headers}
+    if request.client is not None:
+        headers["farmd-client"] = request.client.host
+    return headers
+
+
+def raw_target(request: Request) -> str:
+    """Return the path and query of `request` as they were sent: a name in it may contain a slash, written as %2F."""
+    path, query = (request.scope[part].decode("ascii") for part in ("raw_path", "query_string"))
+    return f"{path}?{query}" if query else str(path)

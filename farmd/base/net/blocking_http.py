@@ -9,6 +9,7 @@ import ssl
 from collections.abc import Callable, Mapping
 from contextlib import closing
 from dataclasses import dataclass
+from typing import IO
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,11 +23,11 @@ class HttpEndpoint:
     connect: Callable[[tuple[str, int], float], socket.socket] = socket.create_connection
 
     def request(
-        self, method: str, target: str, headers: Mapping[str, str], body: bytes = b"", most_bytes: int | None = None
+        self, method: str, target: str, headers: Mapping[str, str], body: bytes | IO[bytes] = b"", most_bytes: int | None = None
     ) -> tuple[http.client.HTTPResponse, bytes]:
         """Make one HTTP request, and return the response and its body, cut at `most_bytes`.
 
-        Raises OSError, also for an answer that is not HTTP.
+        A file as `body` needs `Content-Length` among the `headers`. Raises OSError, also for an answer that is not HTTP.
         """
         try:
             with closing(self._open()) as connection:

@@ -8,7 +8,7 @@ would take `farmctl` longer than most commands do.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import AsyncIterable, Mapping
 from dataclasses import dataclass
 
 import h11
@@ -56,19 +56,28 @@ class HttpLine:
             self._http.start_next_cycle()
         return self._http.our_state is h11.IDLE
 
-    async def exchange(self, method: str, target: str, headers: Mapping[str, str], body: bytes = b"") -> HttpAnswer:
-        """Send a request and read the answer.
+    async def exchange(
+        self, method: str, target: str, headers: Mapping[str, str], body: bytes | AsyncIterable[bytes] = b""
+    ) -> HttpAnswer:
+        """Send a request and read the answer. A `body` in pieces needs `Content-Length` among the `headers`.
 
         Raises OSError if the connection breaks, or the answer is not HTTP.
         """
         http = self._http
-        fields = {"Host": "farmd", "Content-Length": str(len(body))} | dict(headers)
+        fields = {"Host": "farmd", "Content-Length": str(len(body)) if isinstance(body, bytes) else ""} | dict(headers)
         try:
             # latin-1 keeps every byte: an unauthenticated client's header may have any.
             values = [(name.encode(), value.encode("latin-1")) for name, value in fields.items()]
             request = h11.Request(method=method, target=target, headers=values)
-            pieces = [http.send(request), http.send(h11.Data(data=body)), http.send(h11.EndOfMessage())]
-            self._writer.write(b"".join(piece for piece in pieces if piece))
+            unsent = http.send(request)
+            if isinstance(body, bytes):
+                unsent += http.send(h11.Data(data=body))
+            else:
+                async for piece in body:
+                    self._writer.write(unsent + http.send(h11.Data(data=piece)))
+                    unsent = b""
+                    await self._writer.drain()
+            self._writer.write(unsent + http.send(h11.EndOfMessage()))
             await self._writer.drain()
             status, received = 0, bytearray()
             location = b""
@@ -94,7 +103,11 @@ class HttpLine:
 
 
 async def exchange(
-    connection: StreamPair, method: str, target: str, headers: Mapping[str, str], body: bytes = b""
+    connection: StreamPair,
+    method: str,
+    target: str,
+    headers: Mapping[str, str],
+    body: bytes | AsyncIterable[bytes] = b"",
 ) -> HttpAnswer:
     """Make one HTTP request on `connection`, return the answer, and close the connection. Raises OSError."""
     line = HttpLine(connection)
