@@ -152,6 +152,7 @@ class LocalFarm:
         )
         self._modules.routes = module_routes.paths(self._modules, config, nodes)
         daemon.add(self._modules)
+        daemon.add(self._modules.timers)
         if config.me.role is Role.NODE:
             proxied = ProxiedTurn(config, proxies, nodes)
             self._census.count_proxied = proxied.count_for_drain

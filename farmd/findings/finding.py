@@ -25,7 +25,7 @@ from farmd.findings.template import fill
 if TYPE_CHECKING:
     from farmd.model.answers import ProblemData, SubjectData
 
-_RESOURCE_KEYS = ("path", "folder", "check", "rules", "protocol", "port", "address", "interface")
+_RESOURCE_KEYS = ("path", "folder", "check", "rules", "protocol", "port", "address", "interface", "timer")
 
 
 class Severity(StrEnum):

@@ -458,6 +458,12 @@ async def restart(unit: str) -> None:
     await _job("restart", unit, None)
 
 
+async def begin_start(unit: str) -> None:
+    """Have systemd start `unit`, even if it has hit the start limit, and do not wait for that. Raises FarmError."""
+    await _systemctl("reset-failed", "--", unit, checked=False)
+    await _systemctl("start", "--no-block", "--", unit)
+
+
 async def begin_reload(units: Sequence[str]) -> bool:
     """Ask systemd to reload `units` without waiting, and return whether it will. A stop under way goes on."""
     with suppress(FarmError):

@@ -256,6 +256,28 @@ class BackupData(TypedDict):
     held: NotRequired[bool]  # The mirror is new, and none is made until a person confirms its data.
 
 
+class TimerRunData(TypedDict):
+    """A run of a timer."""
+
+    due: str
+    """Its scheduled time."""
+    node: str
+    state: str
+    """running, succeeded, failed, cut-off or missed."""
+
+
+class TimerData(TypedDict):
+    """A timer of a module."""
+
+    name: str
+    schedule: str
+    last: TimerRunData | None
+    next: str | None
+    """Null if the schedule has no further time. It has passed if the run is late."""
+    runs_here: bool
+    """Its job runs on the answering node, which need not be the module's owner any more."""
+
+
 class ModuleData(TypedDict):
     """kind Module: an application under farmd's care, on the answering node."""
 
@@ -297,6 +319,7 @@ class ModuleData(TypedDict):
     """Only for a single module of mode mirror: a digest of each file that must be the same on its other node."""
     at_boot: NotRequired[str]  # Whether it starts with this server: on, off, or auto, as it was before.
     takeover: NotRequired[str]  # `manual`: only a person moves it to its other node. Else `auto`.
+    timers: NotRequired[list[TimerData]]
     stopping: NotRequired[bool]  # farmd waits for one of its services to stop, within the unit's own time.
 
 

@@ -274,6 +274,15 @@ def _overrides(config: ModuleConfig) -> dict[str, dict[str, str]]:
         defaults = {unit: {"Restart": "no"} for unit in config.units}
     else:
         defaults = {unit: {} for unit in config.unit_settings}
+    for timer in config.timers:
+        # Only for this type is an end by SIGTERM a failure. Deployments also leave such a unit alone.
+        timeout = f"{timer.timeout_s:.3f}" if timer.timeout_s else "infinity"
+        defaults[timer.service] = {
+            "Type": "oneshot",
+            "RemainAfterExit": "no",
+            "Restart": "no",
+            "TimeoutStartSec": timeout,
+        }
     for unit in filter(systemd.init_script, config.services):
         # Many scripts only send a signal, and none at all if the PID file is gone.
         defaults.setdefault(unit, {})["KillMode"] = "control-group"

@@ -27,6 +27,11 @@ class Placement:
         return False
 
     @property
+    def is_sole_owner(self) -> bool:
+        """Whether this node has a lease, and is the only owner of a single-instance module."""
+        return False
+
+    @property
     def is_usable(self) -> bool:
         """Whether the application may get clients although its checks fail. Nodes then restart it one at a time."""
         return False

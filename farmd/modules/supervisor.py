@@ -402,6 +402,11 @@ class ModuleSupervisor:
         return self._file.now.paused
 
     @property
+    def is_rolled(self) -> bool:
+        """Whether a rolling operation is working on the application."""
+        return self._is_rolled
+
+    @property
     def is_stopping(self) -> bool:
         """Whether farmd waits for a service of the module to stop, as for a worker that finishes its job."""
         return self._application.is_stopping

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 from pydantic import Field, PlainValidator, create_model
 
-from farmd.config.app.value_types import AppName
+from farmd.config.app.value_types import AppName, Schedule
 from farmd.config.farm.schema import (
     FilePath,
     LimitsTable,
@@ -76,6 +76,7 @@ from farmd.config.module.values import (
     ModuleAction,
     ModuleHook,
     ModuleMode,
+    ModuleTimer,
     MoveConnections,
     ProxySettings,
     SiteSettings,
@@ -243,6 +244,26 @@ class HookTable(Table):
     def value(self) -> ModuleHook:
         """Return the table as a frozen value."""
         return ModuleHook(**read_attributes(self, ModuleHook))
+
+
+class ModuleTimerTable(Table):
+    """`[[timer]]`: a job that runs [once in the cluster](../how-to/single-instance.md#timers) at each time of its
+    schedule.
+    """
+
+    name: Name
+    """The timer's name in `status` and in findings."""
+    service: Unit
+    """The systemd service that does the job, and then ends. It needs no timer unit."""
+    schedule: Schedule
+    """A calendar event of systemd.time(7), such as `"daily"` or `"Mon 03:00 Europe/Berlin"`. Without a time zone it is
+    in UTC."""
+    timeout: Duration = 0.0
+    """After this time a run is ended, and has failed. Default: none."""
+
+    def value(self) -> ModuleTimer:
+        """Return the table as a frozen value."""
+        return ModuleTimer(**read_attributes(self, ModuleTimer))
 
 
 class OcfTable(Table):
@@ -501,6 +522,10 @@ class ModuleFile(Table):
     already."""
     hook: Annotated[list[HookTable], Field(max_length=1000), Key("hooks", modes=_LIGHT)] = Field(default=[])
     """Mode `light`: command lines that run on a node when the module changes its state there."""
+    timer: Annotated[list[ModuleTimerTable], Field(max_length=MAX_SERVICES), Key("timers", modes=_LIGHT)] = Field(
+        default=[]
+    )
+    """Mode `light`: jobs that the module's owner runs on a schedule."""
     route: Annotated[list[RouteTable], Field(max_length=MAX_ROUTES), Key(modes=_LIGHT)] = Field(default=[])
     """Mode `light`: routes that farmd keeps on the owner, and removes when the module leaves."""
     routing_rule: Annotated[list[RoutingRuleTable], Field(max_length=MAX_ROUTES), Key(modes=_LIGHT)] = Field(default=[])

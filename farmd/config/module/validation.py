@@ -123,6 +123,14 @@ def _light_errors(file: ModuleFile) -> Iterator[ValidationError]:
         if table.weight and (table.action or table.elects or table.when is CheckPhase.RUNNING):
             step = 'Remove "action", "elects" and "when", or the weight.'
             yield ValidationError(("check", i, "weight"), "a check with a weight only shifts the node's priority", step)
+    for i, timer in enumerate(file.timer):
+        earlier = file.timer[:i]
+        if any(other.name == timer.name for other in earlier):
+            yield ValidationError(("timer", i, "name"), f"two timers are named {timer.name}", "Rename one of them.")
+        units = {unit.removesuffix(".service") for unit in (*file.services, *(other.service for other in earlier))}
+        if timer.service.removesuffix(".service") in units or timer.service.endswith(".timer"):
+            step = "Name a service that only this timer starts."
+            yield ValidationError(("timer", i, "service"), f'"{timer.service}" cannot be the job of this timer', step)
     for i, hook in enumerate(file.hook):
         if sum(map(bool, (hook.on, hook.instance, hook.group))) > 1:
             cause = 'a hook has only one of "on", "instance" and "group"'

@@ -356,6 +356,17 @@ class ProxySettings:
 
 
 @dataclass(frozen=True, slots=True)
+class ModuleTimer:
+    """`[[timer]]`: a systemd `service` that the module's owner runs once at each time of a `schedule`."""
+
+    name: str
+    service: str
+    schedule: str
+    timeout_s: float = 0.0
+    """0: no limit."""
+
+
+@dataclass(frozen=True, slots=True)
 class ApplicationMark:
     """`[application]`: farmd has made the module from the `farm-app.toml` of the application `name`."""
 
@@ -424,6 +435,7 @@ class ModuleConfig:
     """Whether a node takes the module from one of a lower priority; or the nodes that do."""
     failback_delay_s: float = 0.0
     hooks: tuple[ModuleHook, ...] = ()
+    timers: tuple[ModuleTimer, ...] = ()
     routes: tuple[ModuleRoute, ...] = ()
     """Routes first, then routing rules."""
     agents: tuple[OcfAgent, ...] = ()

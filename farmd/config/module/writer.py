@@ -22,6 +22,7 @@ from farmd.config.module.schema import (
     HookTable,
     ModuleFile,
     ModuleRuleTable,
+    ModuleTimerTable,
     OcfTable,
     ProxyTable,
     RouteTable,
@@ -97,6 +98,8 @@ def render_module(module: ModuleConfig) -> str:
             lines += _table_lines("[[check]]", target, written_keys(CheckTable, check, **usual))
     for hook in module.hooks:
         lines += _table_lines("[[hook]]", written_keys(HookTable, hook))
+    for timer in module.timers:
+        lines += _table_lines("[[timer]]", written_keys(ModuleTimerTable, timer))
     for route in module.routes:
         lines += _table_lines("[[routing_rule]]" if route.is_rule else "[[route]]", written_keys(RouteTable, route))
     return with_shared("\n".join(lines).strip() + "\n", module.shared)

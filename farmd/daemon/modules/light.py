@@ -318,8 +318,9 @@ class SingleInstance(Controller, Placement):
         self._is_killed = not allowed and (kills or self._is_killed)
         self._supervisor.allow(allowed, at_once=kills)
 
-    def _is_owner(self) -> bool:
-        """Return whether this node has a lease and is the module's only owner."""
+    @property
+    def is_sole_owner(self) -> bool:
+        """Whether this node has a lease and is the module's only owner."""
         return self._seen.has_lease and self._seen.owners == {self._seen.me}
 
     def _may_announce(self) -> bool:
@@ -327,7 +328,7 @@ class SingleInstance(Controller, Placement):
 
         An owner falls silent before it gives up its weight, as it may learn too late that another node has announced.
         """
-        return self._is_owner() and not self._gives_up
+        return self.is_sole_owner and not self._gives_up
 
     def _announce(self, report: EngineReport) -> None:
         """Announce the module's floating VIPs if this node owns them, once for each view.
@@ -371,7 +372,7 @@ class SingleInstance(Controller, Placement):
             return None
         if seen.me not in seen.owners:
             return HookState.BACKUP
-        return HookState.MASTER if supervisor.serving and self._is_owner() else None
+        return HookState.MASTER if supervisor.serving and self.is_sole_owner else None
 
     def _write_kill_script(self, text: str) -> None:
         """Write the shell script `text` that ends the job without farmd. An empty `text` removes the file.

@@ -27,6 +27,7 @@ from farmd.daemon.modules.remote_resources import RemoteResources, remote_names
 from farmd.daemon.modules.removed import RemovedMirrors
 from farmd.daemon.modules.shares import ModuleShares
 from farmd.daemon.modules.status import DecisionLog, data_of, module_findings
+from farmd.daemon.modules.timers import ModuleTimers
 from farmd.daemon.modules.trial import StandbyTrial
 from farmd.daemon.network.local_routes import LocalRoutes
 from farmd.daemon.network.proxies import NodeProxies
@@ -156,6 +157,7 @@ class ModuleManager(Controller):
         }
         """By name, the modules that may run on this node."""
         self._link_followers()
+        self.timers = ModuleTimers(config, self.supervisors, engine, nodes, daemon.emit)
         pairs = {module.name: module.pair.nodes for module in config.modules if module.pair is not None}
         for light in (module for module in config.modules if module.priorities):
             pairs[light.name] = tuple(node.name for node in config.nodes if light.is_on(node.name))
@@ -245,8 +247,12 @@ class ModuleManager(Controller):
                 placement.wake()
 
     def movable(self) -> frozenset[str]:
-        """Return the names of the modules that run here, and would move to another node if this node were drained."""
-        return frozenset(name for name, supervisor in self.supervisors.items() if supervisor.placement.can_move)
+        """Return the names of the modules that run here, and would move to another node if this node were drained.
+
+        A module counts until the jobs of its timers have ended here.
+        """
+        moving = (name for name, supervisor in self.supervisors.items() if supervisor.placement.can_move)
+        return frozenset({*moving, *self.timers.running_modules()})
 
     async def refuse_data_loss(self) -> None:
         """Raise Refused if a drain of this node would move a module away from some of its data."""
@@ -524,6 +530,8 @@ class ModuleManager(Controller):
         data = data_of(supervisor, self._decisions.of(supervisor.config.name))
         if supervisor.config.name in self._early:
             data["waits_for"] = NOT_IN_FORCE
+        if supervisor.config.timers:
+            data["timers"] = self.timers.data_of(supervisor.config.name)
         if (trial := self._trials.get(supervisor.config.name)) is not None:
             data["trial"] = trial.last
             if trial.backups:

@@ -25,6 +25,7 @@ TABLES = [
     (schema.RouteTable, [values.ModuleRoute], set()),
     (schema.HookTable, [values.ModuleHook], set()),
     (schema.OcfTable, [values.OcfAgent], set()),
+    (schema.ModuleTimerTable, [values.ModuleTimer], set()),
     (schema.BackupTable, [values.BackupSettings], set()),
     (schema.ProxyTable, [values.ProxySettings], {"to"}),
     (schema.SiteTable, [values.SiteSettings], set()),
