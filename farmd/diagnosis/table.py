@@ -12,6 +12,7 @@ from farmd.diagnosis.cluster import view_of
 from farmd.diagnosis.serving import proxied_requests
 from farmd.diagnosis.verdict import ServiceState, ServiceVerdict
 from farmd.diagnosis.wording import ProblemCause
+from farmd.findings.catalogue.backups import BACKUP_OVERDUE
 from farmd.findings.catalogue.balancing import FEW_CLIENTS_GET_ERRORS, NODE_SLOW, SHARE_RETURNING
 from farmd.findings.catalogue.traffic import ROLL_UNDER_WAY
 from farmd.findings.finding import Impact
@@ -180,6 +181,8 @@ def _state_for_cause(cause: ProblemCause, *, serves: bool) -> NodeStanding | Non
 
     if cause.code in STANDBY_BEHIND:
         return None if serves else NodeStanding.BEHIND
+    if BACKUP_OVERDUE.matches(cause.problem):  # The primary only reports it.
+        return None
     if NODE_SLOW.matches(cause.problem):
         return NodeStanding.SLOW
     if SHARE_RETURNING.matches(cause.problem):
