@@ -195,13 +195,20 @@ class Client:
         query = urlencode({"after": after, "limit": limit, "wait": wait_s})
         return self._call("GET", f"/v1/events?{query}", "EventList", extra_s=wait_s)
 
-    def drain(self, member: str, *, force: bool = False, reason: str | None = None) -> Answer[Operation]:
-        """Give `member` no new clients."""
-        return self._post_member_command(member, "drain", {"force": force, "reason": reason})
+    def drain(
+        self, member: str, *, force: bool = False, reason: str | None = None, owner: str = ""
+    ) -> Answer[Operation]:
+        """Give `member` no new clients. A program that will end the drain itself names itself as its `owner`."""
+        body = {"force": force, "reason": reason} | ({"owner": owner} if owner else {})
+        return self._post_member_command(member, "drain", body)
 
-    def ready(self, member: str, *, alone: bool = False) -> Answer[Operation]:
-        """End the drain of `member`. With `alone` the member serves even without a majority of the voters."""
-        return self._post_member_command(member, "ready", {"alone": True} if alone else {})
+    def ready(self, member: str, *, alone: bool = False, owner: str = "") -> Answer[Operation]:
+        """End the drain of `member`. With `alone` the member serves even without a majority of the voters.
+
+        With an `owner`, a drain by anybody else stays, and `accepted` is False.
+        """
+        body = ({"alone": True} if alone else {}) | ({"owner": owner} if owner else {})
+        return self._post_member_command(member, "ready", body)
 
     undrain = ready
 

@@ -17,11 +17,13 @@ from urllib.parse import quote
 from farmd.base.clock import boot_ns
 from farmd.base.errors import ConfigError, FarmError, Refused
 from farmd.blocking.replica import BlockReplica
+from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.values.requests import Drain, Ready, SetWeight
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.daemon.api.backend import ServerBackend, with_controllers
 from farmd.daemon.changes.files import after_undo
 from farmd.daemon.changes.former_ports import two_databases
+from farmd.daemon.membership.drain_owners import DrainOwners
 from farmd.daemon.membership.leave import Departure
 from farmd.daemon.network.balancing import LoadBalancing
 from farmd.daemon.policy.explain import explain
@@ -37,7 +39,7 @@ from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.filter.control import Filter, Probe
 from farmd.filter.meter import TrafficMeter
 from farmd.filter.reasons import verdict_of
-from farmd.findings.catalogue.api import NO_SUCH_FARM_MEMBER, NO_SUCH_GROUP
+from farmd.findings.catalogue.api import NO_SUCH_FARM_MEMBER, NO_SUCH_GROUP, PEER_TOO_OLD
 from farmd.findings.catalogue.footprint import DRAIN_WOULD_LOSE_DATA
 from farmd.findings.catalogue.member_commands import (
     ALONE_ONLY_LOCALLY,
@@ -48,6 +50,7 @@ from farmd.findings.catalogue.member_commands import (
     WEIGHT_HAS_NO_EFFECT,
 )
 from farmd.findings.catalogue.network import STATE_DISK_FULL, STATE_DISK_READ_ONLY
+from farmd.findings.catalogue.operations import NOT_AGREED
 from farmd.findings.finding import Finding, reworded
 from farmd.host.net.link_ioctl import mac_of
 from farmd.model.answers import (
@@ -59,7 +62,8 @@ from farmd.model.answers import (
     PredictionData,
     TrafficData,
 )
-from farmd.model.cluster.nodes import MemberChange, MemberState, Role
+from farmd.model.cluster.nodes import SILENT, MemberChange, MemberState, NodeId, Role
+from farmd.model.cluster.unavailability import Unavailability
 from farmd.model.explanation import Explanation
 from farmd.model.network.networks import host_network
 from farmd.model.network.question import Question
@@ -84,6 +88,7 @@ class DaemonBackend(ServerBackend):
         filter_: Filter | None,
         departure: Departure,
         nodes: ClusterNodes,
+        drain_owners: DrainOwners,
         check_modules: Callable[[], Awaitable[None]] | None = None,
         balancing: LoadBalancing | None = None,
         ledger: TrafficLedger | None = None,
@@ -102,6 +107,7 @@ class DaemonBackend(ServerBackend):
         self._filter = filter_
         self._movable = departure.movable
         self._nodes = nodes
+        self._drain_owners = drain_owners
         self.departure = departure
         self._check_modules = check_modules
         self._balancing = balancing
@@ -164,11 +170,11 @@ class DaemonBackend(ServerBackend):
             if total.bytes_in or total.connections
         ]
 
-    async def drain(self, member: str, force: bool, reason: str | None) -> Operation:
+    async def drain(self, member: str, force: bool, reason: str | None, owner: str = "") -> Operation:
         """Give the node `member` no new clients, and log the request with the user's `reason`.
 
         Without `force`, raise Refused if nobody would serve its clients, or data would be lost. The result's `accepted`
-        is False while the command still waits for a view.
+        is False while the command still waits for a view. An operation names itself as the drain's `owner`.
         """
         target = self._serving_member(member)
         if target.id == self._config.me.id and self._check_modules and not force:
@@ -177,17 +183,22 @@ class DaemonBackend(ServerBackend):
         report = await self._engine.report()
         movable = self._movable() if target.id == self._config.me.id else frozenset[str]()
         snapshot, check = Snapshot(self._config, report, undone, movable), partial(check_drain, target=target)
+        is_drained = report.view is not None and target.id in report.view.drained_by_command
+        record_owner = partial(self._drain_owners.record, member, owner, is_drained=is_drained, present=_heard(report))
         try:
             if not force:
                 check(snapshot)
         except Refused:
             if target.id != self._config.me.id:
+                if owner:
+                    await record_owner()
                 try:  # Only the node itself knows which of its modules can move.
-                    return await self._forward_command(target, "drain", {"reason": reason})
+                    return await self._forward_drain(target, reason, owner)
                 except FarmError as error:
                     if DRAIN_WOULD_LOSE_DATA.matches(error):
                         raise
             raise
+        await record_owner()
         why = f": {reason}" if reason else ""
         self._events.append(
             "drain.requested", f"drain of {member} requested{why}", {"member": member, "reason": reason}
@@ -201,6 +212,33 @@ class DaemonBackend(ServerBackend):
         operation = await self._submit_command(text, Drain(target.id))
         if not force and report.view is not None and target.id not in report.view.drained:
             await self._recheck_or_undo(check, snapshot, [Ready(target.id)])
+        return operation
+
+    async def _forward_drain(self, target: Member, reason: str | None, owner: str) -> Operation:
+        """Ask the node `target` to drain itself for `reason`, and return its answer. `owner` is as for `drain`."""
+        if owner:
+            try:
+                return await self._forward_command(target, "drain", {"reason": reason, "owner": owner})
+            except FarmError as error:
+                if not PEER_TOO_OLD.matches(error):  # Release 43bfc5d9 knows no owners.
+                    raise
+        return await self._forward_command(target, "drain", {"reason": reason})
+
+    async def end_own_drain(self, member: str, owner: str) -> Operation:
+        """End the drain of `member` if it is that of the operation `owner`. Another drain stays, as does a leave.
+
+        `accepted` says that the node is not drained now. Raises FarmError if that is not decided yet.
+        """
+        target, report = self._serving_member(member), await self._engine.report()
+        if report.view is None:
+            raise NO_VIEW_YET.error(action=f"undrain of {member}")
+        if target.id not in report.view.drained:
+            return Operation(accepted=True, text=f"{member} is not drained")
+        is_leaving = target.id in report.view.departures.waiting
+        if is_leaving or not await self._drain_owners.is_owned_by(member, owner, _heard(report)):
+            return Operation(accepted=False, text=f"{member} stays drained, because somebody else has drained it")
+        if not (operation := await self._end_drain(target))["accepted"]:
+            raise NOT_AGREED.error(command=f"undrain of {member}")
         return operation
 
     async def ready(self, member: str, *, alone: bool = False) -> Operation:
@@ -445,6 +483,16 @@ class DaemonBackend(ServerBackend):
                 return group.index
         names = ", ".join(group.name for group in self._config.groups)
         raise NO_SUCH_GROUP.error(name=name, names=names)
+
+
+def _heard(report: EngineReport) -> set[NodeId]:
+    """Return the nodes of the view in `report` that are heard, and whose farmd has not been given up."""
+    members = report.view.members if report.view else frozenset()
+    return {
+        peer.id
+        for peer in report.peers
+        if peer.id in members and peer.state not in SILENT and Unavailability.UNATTENDED not in peer.unavailable
+    }
 
 
 def disk_findings(folder: Path) -> Iterator[Finding]:

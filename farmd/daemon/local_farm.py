@@ -24,6 +24,7 @@ from farmd.daemon.api.ports import MonitoringPorts
 from farmd.daemon.changes.reload import Reloader
 from farmd.daemon.farm_backend import DaemonBackend
 from farmd.daemon.membership.clones import CloneMonitor
+from farmd.daemon.membership.drain_owners import DrainOwners
 from farmd.daemon.membership.gateway import GatewayMonitor
 from farmd.daemon.membership.leave import Departure
 from farmd.daemon.membership.lockout import Lockout
@@ -194,6 +195,7 @@ class LocalFarm:
         self._checks = HealthChecks(config, engine.report, self._served_listeners, boot_ns, self._module_here)
         self._ports = MonitoringPorts(config, self._checks, emit)
         daemon.add(self._ports)
+        daemon.add(drain_owners := DrainOwners(config, engine, nodes))
         self.backend = DaemonBackend(
             daemon,
             configs,
@@ -202,6 +204,7 @@ class LocalFarm:
             filter_,
             departure,
             nodes,
+            drain_owners,
             self._modules.refuse_data_loss,
             balancing,
             ledger,

@@ -9,6 +9,8 @@ from typing import TypedDict
 from farmd.model.answers import StepData
 from farmd.model.rolling import DRAIN_S
 
+DRAIN_OWNER = "patch"
+"""All patches drain under this name, so a new one ends the drain that a stopped one has left."""
 HEALTHY_S = 900
 """How long a node gets to boot, and the cluster to become healthy, unless somebody says otherwise."""
 

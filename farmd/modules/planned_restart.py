@@ -29,7 +29,7 @@ async def restart_unit(unit: str, supervisors: Sequence[ModuleSupervisor]) -> bo
     still does: a single instance may have moved to another. Raises FarmError if the service does not start.
     """
     begun_by_s = time.monotonic() + _BEGIN_S
-    while not all(_is_at_rest(supervisor, begun_by_s) for supervisor in supervisors):
+    while not all(_is_at_rest(supervisor, begun_by_s) for supervisor in supervisors):  # noqa: ASYNC110
         await asyncio.sleep(_POLL_S)
     if not _any_runs(supervisors):
         return False

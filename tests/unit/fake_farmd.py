@@ -132,7 +132,7 @@ class FakeFarmd(ServerBackend):
     async def events(self, after: int, limit: int, wait_s: float) -> EventList:
         return EventList(events=await self.log.wait(after, limit, wait_s))
 
-    async def drain(self, member: str, force: bool, reason: str | None) -> Operation:
+    async def drain(self, member: str, force: bool, reason: str | None, owner: str = "") -> Operation:
         self.asked.append(("drain", member, force, reason))
         target = self._member(member)
         if member == "node1" and not force:

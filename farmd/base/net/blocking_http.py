@@ -23,7 +23,12 @@ class HttpEndpoint:
     connect: Callable[[tuple[str, int], float], socket.socket] = socket.create_connection
 
     def request(
-        self, method: str, target: str, headers: Mapping[str, str], body: bytes | IO[bytes] = b"", most_bytes: int | None = None
+        self,
+        method: str,
+        target: str,
+        headers: Mapping[str, str],
+        body: bytes | IO[bytes] = b"",
+        most_bytes: int | None = None,
     ) -> tuple[http.client.HTTPResponse, bytes]:
         """Make one HTTP request, and return the response and its body, cut at `most_bytes`.
 

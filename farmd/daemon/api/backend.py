@@ -101,8 +101,12 @@ class ServerBackend:
         """Return an empty list of counters, because a server outside a cluster has no filter."""
         return Counters(counters=[])
 
-    async def drain(self, member: str, force: bool, reason: str | None) -> Operation:
+    async def drain(self, member: str, force: bool, reason: str | None, owner: str = "") -> Operation:
         """Refuse to drain a node, because this server is in no cluster."""
+        raise self.no_cluster_error()
+
+    async def end_own_drain(self, member: str, owner: str) -> Operation:
+        """Refuse to end an operation's drain, because this server is in no cluster."""
         raise self.no_cluster_error()
 
     async def ready(self, member: str, *, alone: bool = False) -> Operation:

@@ -247,14 +247,16 @@ class _Api:
         weight = query.number("weight", int, 0, low=0, high=MAX_WEIGHT)
         return await self._backend.predict(member, MemberChange(str(after)), weight)
 
-    async def drain(self, member: str, *, force: bool = False, reason: str | None = None) -> Operation:
+    async def drain(self, member: str, *, force: bool = False, reason: str | None = None, owner: str = "") -> Operation:
         """Stop giving a node new clients; with `force`, even if no other node would serve."""
-        return await self._backend.drain(member, force, reason)
+        return await self._backend.drain(member, force, reason, owner)
 
-    async def ready(self, request: Request, member: str, *, alone: bool = False) -> Operation:
+    async def ready(self, request: Request, member: str, *, alone: bool = False, owner: str = "") -> Operation:
         """Give a drained node clients again. With `alone`, which needs an admin, let it serve without a quorum."""
         if alone and not request.state.caller.role.may(AccessRole.ADMIN):
             raise ALONE_NEEDS_ADMIN.error(role=AccessRole.ADMIN)
+        if owner and not alone:
+            return await self._backend.end_own_drain(member, owner)
         return await self._backend.ready(member, alone=alone)
 
     async def set_weight(self, member: str, *, weight: int, group: str | None = None) -> Operation:

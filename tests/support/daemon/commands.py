@@ -18,4 +18,4 @@ def backend_of(report: EngineReport, call: AsyncMock, config: FarmConfig = FARM)
     engine = FakeEngine(report)
     nodes = MagicMock(call=call)
     departure = Departure(engine, config, MagicMock(), nodes=nodes)
-    return DaemonBackend(MagicMock(), MagicMock(), config, engine, None, departure, nodes), engine.ask
+    return DaemonBackend(MagicMock(), MagicMock(), config, engine, None, departure, nodes, AsyncMock()), engine.ask

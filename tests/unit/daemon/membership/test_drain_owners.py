@@ -1,0 +1,143 @@
+# SPDX-License-Identifier: Apache-2.0
+"""An operation ends only its own drain, whichever nodes the commands go to."""
+
+import json
+from dataclasses import replace
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, MagicMock
+from urllib.parse import parse_qs, urlsplit
+
+import pytest
+
+from farmd.base.clock import utc_text
+from farmd.base.errors import FarmError, NotFound, PeerError
+from farmd.cluster.protocol.values.requests import Drain
+from farmd.daemon.farm_backend import DaemonBackend
+from farmd.daemon.membership.drain_owners import DrainOwners
+from farmd.daemon.runtime.events import EventLog
+from tests.unit import farms
+from tests.unit.fake_engine import FakeEngine
+from tests.unit.waiting import until
+
+NAMES = ("node1", "node2", "node3")
+
+
+class Cluster:
+    """Three daemons' backends and notes around one view. The `older` nodes have only their events."""
+
+    def __init__(self, folder, older=()):
+        self.folder, self.older, self.silent, self.drained = folder, older, set(), set()
+        self.config = farms.config(folder)
+        self.engine = FakeEngine()
+        self.engine.report = AsyncMock(side_effect=self.report)
+        self.engine.submit = self.submit
+        self.owners, self.backends = {}, {}
+        self.events = {name: EventLog(folder / name) for name in NAMES}
+        for name in NAMES:
+            self.start(name)
+
+    def start(self, name):
+        config = replace(self.config, me=self.config.member(name), state_dir=self.folder / name)
+        self.owners[name] = owners = DrainOwners(config, self.engine, self)
+        daemon = MagicMock(events=self.events[name])
+        self.backends[name] = DaemonBackend(daemon, MagicMock(), config, self.engine, None, MagicMock(), self, owners)
+
+    def report(self):
+        return farms.report(replace(farms.view(), drained=frozenset(self.drained)))
+
+    async def submit(self, request, is_lasting):
+        (self.drained.add if isinstance(request, Drain) else self.drained.discard)(request.node)
+        for name in set(NAMES) - self.silent:
+            await self.owners[name].poll()
+        return 1
+
+    async def call(self, node, method, path, body=None):
+        if node in self.silent:
+            raise PeerError(node, "it is silent", "Wait")
+        if path.startswith("/v1/events"):
+            query = {key: int(values[0]) for key, values in parse_qs(urlsplit(path).query).items()}
+            return SimpleNamespace(data={"events": self.events[node].since(query["after"], query["limit"])})
+        if node in self.older:
+            raise NotFound(path, "there is no such path", "Upgrade")
+        route = next(route for route in self.owners[node].routes if route.method == method)
+        return SimpleNamespace(data=await route.answer(path.rpartition("/")[2], **(body or {})))
+
+    async def call_all(self, method, path, body=None, *, only, within_s=0):
+        answers = {}
+        for member in (member for member in self.config.members if member.id in only):
+            try:
+                answers[member.name] = await self.call(member.name, method, path, body)
+            except FarmError as error:
+                answers[member.name] = error
+        return answers
+
+    async def drain(self, at, owner=""):
+        if at in self.older:
+            self.events[at].append("drain.requested", "drain", {"member": "node2", "reason": None})
+            await self.submit(Drain(farms.NODES[1]), is_lasting=True)
+        else:
+            await self.backends[at].drain("node2", True, owner or None, owner)
+
+    async def patch_ends_drain(self, at="node1"):
+        answer = await self.backends[at].end_own_drain("node2", "patch")
+        assert answer["accepted"] == (not self.drained)
+        return answer["accepted"]
+
+
+@pytest.fixture(params=[(), ("node3",)], ids=["alike", "beside an older node"])
+def cluster(request, tmp_path):
+    return Cluster(tmp_path, request.param)
+
+
+async def test_it_ends_its_own_drain_from_another_node_after_a_restart(cluster):
+    await cluster.drain("node1", "patch")
+    await cluster.drain("node1", "patch")
+    await until(lambda: all((cluster.folder / name / "drain-owners.json").exists() for name in NAMES[:2]))
+    for name in NAMES:
+        cluster.start(name)
+
+    assert await cluster.patch_ends_drain("node2")
+
+
+@pytest.mark.parametrize("at", NAMES)
+@pytest.mark.parametrize("history", ["person patch", "patch person", "patch person patch", "patch undrain person"])
+async def test_a_persons_drain_stays(cluster, history, at):
+    for step in history.split():
+        if step == "undrain":
+            await cluster.backends["node1"].ready("node2")
+        else:
+            await (cluster.drain(at) if step == "person" else cluster.drain("node1", "patch"))
+
+    assert not await cluster.patch_ends_drain()
+
+
+async def test_a_persons_earlier_drain_does_not_keep_a_later_patch_from_ending_its_own(cluster):
+    await cluster.drain("node2")
+    await cluster.backends["node1"].ready("node2")
+    await cluster.drain("node1", "patch")
+
+    assert await cluster.patch_ends_drain()
+
+
+async def test_a_person_takes_the_drain_over_while_the_leading_node_is_away(cluster):
+    await cluster.drain("node1", "patch")
+    cluster.silent = {"node1"}
+    await cluster.drain("node2")
+    cluster.silent = {"node2"}
+    with pytest.raises(PeerError):
+        await cluster.patch_ends_drain()
+    cluster.silent = set()
+
+    assert not await cluster.patch_ends_drain()
+
+
+@pytest.mark.parametrize("has_person_drained", [False, True])
+async def test_the_stored_patch_of_an_older_release_keeps_its_drain(tmp_path, has_person_drained):
+    (folder := tmp_path / "node1" / "patch").mkdir(parents=True)
+    (folder / "record.json").write_text(json.dumps({"begun_at": utc_text(), "drained": ["node2"]}))
+    cluster = Cluster(tmp_path)
+    cluster.drained = {farms.NODES[1]}
+    reason = "new disk" if has_person_drained else "patch"
+    cluster.events["node3"].append("drain.requested", "drain", {"member": "node2", "reason": reason})
+
+    assert await cluster.patch_ends_drain() != has_person_drained
