@@ -12,7 +12,6 @@ from farmd.diagnosis.cluster import view_of
 from farmd.diagnosis.serving import proxied_requests
 from farmd.diagnosis.verdict import ServiceState, ServiceVerdict
 from farmd.diagnosis.wording import ProblemCause
-from farmd.findings.catalogue.backups import BACKUP_OVERDUE
 from farmd.findings.catalogue.balancing import FEW_CLIENTS_GET_ERRORS, NODE_SLOW, SHARE_RETURNING
 from farmd.findings.catalogue.traffic import ROLL_UNDER_WAY
 from farmd.findings.finding import Impact
@@ -178,6 +177,7 @@ def _state_for_cause(cause: ProblemCause, *, serves: bool) -> NodeStanding | Non
     `serves` says that the node serves the row's service.
     """
     from farmd.diagnosis.links import STANDBY_BEHIND  # Only where there is a cause.
+    from farmd.findings.catalogue.backups import BACKUP_OVERDUE
 
     if cause.code in STANDBY_BEHIND:
         return None if serves else NodeStanding.BEHIND

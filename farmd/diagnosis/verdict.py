@@ -15,7 +15,6 @@ from farmd.diagnosis.cluster import AskedCluster, ObservedFinding
 from farmd.diagnosis.outcomes import ServiceFate, fates, needed_voters
 from farmd.diagnosis.rules import single_replicas
 from farmd.diagnosis.serving import Serving
-from farmd.findings.catalogue.backups import BACKUP_OVERDUE
 from farmd.findings.catalogue.health import NO_TAKEOVER, NODE_UNAVAILABLE, SERVICE_DOWN, SERVICE_STOPPED
 from farmd.findings.catalogue.members import NO_SPARE_VOTE, NO_TIEBREAKER, ONE_VOTER
 from farmd.findings.catalogue.mirrors import VOTER_IS_NEW
@@ -109,7 +108,7 @@ class HealthJudge:
             return ServiceState.STOPPED, None, {}
         faults = [fault for fault in (*self._errors, *self._not_serving, *self._risks) if self._affects(fault, service)]
         faults.sort(key=lambda fault: not fault.subject.services)
-        has_fault = any("node" not in fault.problem and not fault.is_a(BACKUP_OVERDUE) for fault in faults)
+        has_fault = any(map(_may_hinder_takeover, faults))
         if_fails = fates(service, self._cluster.view, self.needed_voters, has_fault=has_fault)
         if not service.nodes:
             return ServiceState.DOWN, next(iter(faults), None), if_fails
@@ -126,3 +125,10 @@ class HealthJudge:
         if "node" in fault.problem:  # A node that is away matters only if no other is spare.
             return bool(self.needed_voters) or len(service.nodes) + len(service.standbys) < 2
         return not (fault.is_a(SYNC_LOCAL_CHANGE) and service.name in self._cluster.view.get("pairs", ()))
+
+
+def _may_hinder_takeover(fault: ObservedFinding) -> bool:
+    """Return whether `fault` makes a takeover doubtful. The forecast counts absent nodes, and backups play no part."""
+    from farmd.findings.catalogue.backups import BACKUP_OVERDUE  # Only where there is a fault.
+
+    return "node" not in fault.problem and not fault.is_a(BACKUP_OVERDUE)

@@ -115,7 +115,7 @@ def test_requests_reach_the_backend(
         ("POST", "/v1/members/node2/drain", b"[" * 5000, "request body", "not JSON"),
         ("POST", "/v1/members/node2/drain", b"[]", "request body", "not a JSON object"),
         ("POST", "/v1/members/node2/drain", b'{"a":"' + b"x" * 70000 + b'"}', "request body", "longer"),
-        ("POST", "/v1/members/node2/drain", b'{"forced":true}', "forced", "force, reason"),
+        ("POST", "/v1/members/node2/drain", b'{"forced":true}', "forced", "force, owner, reason"),
         ("POST", "/v1/members/node2/drain", b'{"force":1}', "force", "true or false"),
         ("POST", "/v1/members/node2/drain", b'{"reason":5}', "reason", "text"),
         ("POST", "/v1/reload", b'{"x":1}', "x", "no fields"),
