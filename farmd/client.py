@@ -15,7 +15,7 @@ import socket
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import IO, TYPE_CHECKING, Any, Generic, TypeVar
 from urllib.parse import quote, urlencode, urlsplit
 
 from farmd.base.errors import AnswerLost as AnswerLost
@@ -63,12 +63,15 @@ if TYPE_CHECKING:
     from farmd.model.refusals import BlockList, BlockResult
     from farmd.model.storydata import StoryData, StoryList
     from farmd.model.sync import SyncData, SyncHistory, SyncJob
+    from farmd.model.uploads import UploadedDeploymentData
 
 DEFAULT_TIMEOUT_S = 5.0
 _SEND_S = 60.0
 """Extra time for `test_story`, because farmd waits for mail servers and webhooks."""
 _UNIT_RESTART_S = 24 * 3600.0
 """Extra time for `restart_unit`, which only the unit's own limits bound."""
+_UPLOAD_S = 120.0
+"""For each piece of an upload, and for the answer."""
 _PIECE = 1 << 16
 
 T = TypeVar("T")
@@ -95,6 +98,11 @@ def why_not_started(api_socket: Path) -> str:
 def module_path(name: str) -> str:
     """Return the URL path of the module `name` in the API."""
     return f"/v1/modules/{quote(name, safe='')}"
+
+
+def application_path(name: str) -> str:
+    """Return the URL path of the application `name` in the API."""
+    return f"/v1/applications/{quote(name, safe='')}"
 
 
 def roll_path(roll: str) -> str:
@@ -431,6 +439,53 @@ class Client:
         """Remove the account of a person or a program."""
         return self._call("DELETE", f"/v1/users/{quote(name, safe='')}", "Operation")
 
+    def secrets(self, application: str) -> Answer[dict[str, Any]]:
+        """Return the `names` of an application's secrets, and whether it `is_deployed`."""
+        return self._call("GET", f"{application_path(application)}/secrets", "SecretNames")
+
+    def propose_secrets(self, application: str, values: Mapping[str, str | None]) -> Answer[dict[str, Any]]:
+        """Have farmd check new `values` of secrets, and keep them for an operation. None removes a secret."""
+        return self._call("PUT", f"{application_path(application)}/secrets/proposal", "SecretNames", {"values": values})
+
+    def claim_secret_proposal(self, application: str, proposal: str) -> Answer[dict[str, Any]]:
+        """Return the `values` that `propose_secrets` has left under the id `proposal`. This works once."""
+        return self._call(
+            "POST", f"{application_path(application)}/secrets/proposal", "Secrets", {"proposal": proposal}
+        )
+
+    def try_secrets(self, application: str, roll: str, values: Mapping[str, str | None]) -> Answer[Operation]:
+        """Give `values` to the application's processes that start on this node while the operation `roll` holds it."""
+        body = {"values": values, "roll": roll}
+        return self._call("PUT", f"{application_path(application)}/secrets/trial", "Operation", body)
+
+    def commit_secrets(self, application: str, values: Mapping[str, str | None]) -> Answer[Operation]:
+        """Change an application's secrets on all nodes, without a trial."""
+        return self._call(
+            "PUT", f"{application_path(application)}/secrets", "Operation", {"values": values}, extra_s=10
+        )
+
+    def forget_application(self, application: str) -> None:
+        """Remove the secrets and the tokens of an application that is gone, from all nodes."""
+        self._call("DELETE", f"{application_path(application)}/secrets", "Operation", extra_s=10)
+        for user in self.users().data["users"]:
+            if user.get("application") == application:
+                self.remove_user(user["name"])
+
+    def upload_release(self, application: str, archive: IO[bytes], note: str = "") -> Answer[UploadedDeploymentData]:
+        """Upload the whole file `archive`, and begin to deploy it as `application`. This needs a client with a URL."""
+        path, size = application_path(application), archive.seek(0, os.SEEK_END)
+        self._call("GET", f"{path}/upload?bytes={size}", "Operation")  # A refusal would come only after the upload.
+        archive.seek(0)
+        target, headers = f"{path}/deployments?{urlencode({'note': note})}", {"Content-Length": str(size)}
+        assert self._https is not None
+        answer = self._https.exchange("POST", target, headers | {"Accept": "application/json"}, archive, _UPLOAD_S)
+        return read_answer(*answer, self._https.url, "UploadedDeployment")
+
+    def uploaded_deployment(self, application: str, deployment: str, after: int = 0) -> Answer[UploadedDeploymentData]:
+        """Return the steps of a deployment that `upload_release` has begun, without the first `after`."""
+        target = f"{application_path(application)}/deployments/{quote(deployment, safe='')}?after={after}"
+        return self._call("GET", target, "UploadedDeployment", extra_s=10)
+
     def modules(self) -> Answer[ModuleList]:
         """Return the status of all modules on this node."""
         return self._call("GET", "/v1/modules", "ModuleList")
@@ -678,7 +733,7 @@ class _HttpsNode:
             raise CA_FILE_UNREADABLE.error(file=ca_file, cause=reason(error)) from error
 
     def exchange(
-        self, method: str, target: str, headers: Mapping[str, str], payload: bytes, within_s: float
+        self, method: str, target: str, headers: Mapping[str, str], payload: bytes | IO[bytes], within_s: float
     ) -> tuple[int, bytes]:
         """Send one request over HTTPS, and return the status and the body of the response. Raises FarmError."""
         from ssl import SSLCertVerificationError

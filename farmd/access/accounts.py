@@ -12,8 +12,8 @@ from farmd.findings.catalogue.accounts import (
     ACCOUNT_OF_OTHER_KIND,
     LAST_ADMIN,
     NO_SUCH_USER,
-    NOT_AN_APPLICATION,
     NOT_A_USER_NAME,
+    NOT_AN_APPLICATION,
     TOKEN_OF_APPLICATION,
     USERS_UNREADABLE,
 )

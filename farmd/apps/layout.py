@@ -40,9 +40,9 @@ def home(name: str) -> Path:
     return top_folder(name) / "home"
 
 
-def secrets_file(name: str) -> Path:
+def secrets_file(name: str, state_dir: Path = DEFAULT_STATE_DIR) -> Path:
     """Return the `EnvironmentFile` with the application's secrets. Only root can read it."""
-    return DEFAULT_STATE_DIR / "secrets" / f"{name}.env"
+    return state_dir / "secrets" / f"{name}.env"
 
 
 def jobs_module(name: str) -> str:

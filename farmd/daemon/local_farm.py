@@ -38,6 +38,7 @@ from farmd.daemon.modules.fence import ApplicationFence
 from farmd.daemon.modules.manager import ModuleManager
 from farmd.daemon.modules.proxied_turn import ProxiedTurn
 from farmd.daemon.modules.rolling import RollingNode
+from farmd.daemon.modules.secrets import ApplicationSecrets
 from farmd.daemon.modules.shared_paths import SharedPaths
 from farmd.daemon.network.balancing import LoadBalancing
 from farmd.daemon.network.bgp import BgpAnnouncer, BgpMonitor
@@ -153,12 +154,13 @@ class LocalFarm:
         )
         self._modules.routes = module_routes.paths(self._modules, config, nodes)
         daemon.add(self._modules)
+        rolling = None
         daemon.add(self._modules.timers)
         if config.me.role is Role.NODE:
             proxied = ProxiedTurn(config, proxies, nodes)
             self._census.count_proxied = proxied.count_for_drain
             daemon.add(
-                RollingNode(
+                rolling := RollingNode(
                     config,
                     engine,
                     self._eligibility,
@@ -172,6 +174,8 @@ class LocalFarm:
                     emit,
                 )
             )
+        supervisors, holder = self._modules.supervisors, rolling.holder if rolling else lambda: ""
+        daemon.add(ApplicationSecrets(config, engine, self._eligibility, nodes, supervisors, holder, emit))
         daemon.add(SharedPaths(config, configs.current.ring, engine, self._eligibility, daemon))
         if registers is not None:
             daemon.add(registers)

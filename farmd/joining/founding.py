@@ -46,6 +46,8 @@ _OF_ONE_CLUSTER = (
     "registers/cells",
     "accounts.json",
     "openid-owners.json",
+    "secrets.json",
+    "secrets",
     "planned.json",
     "drills.json",
     "orders.json",

@@ -32,7 +32,7 @@ class HttpEndpoint:
     ) -> tuple[http.client.HTTPResponse, bytes]:
         """Make one HTTP request, and return the response and its body, cut at `most_bytes`.
 
-        A file as `body` needs `Content-Length` among the `headers`. Raises OSError, also for an answer that is not HTTP.
+        A file as `body` needs `Content-Length` among the `headers`. Raises OSError, also for a non-HTTP answer.
         """
         try:
             with closing(self._open()) as connection:

@@ -25,8 +25,9 @@ if TYPE_CHECKING:
 
 
 def _files_outside_revisions(config: FarmConfig) -> dict[str, Path]:
-    """Return the paths, by name, of what a backup holds besides a revision: accounts, OpenID and console TLS files."""
-    state_files, config_files = ("accounts.json", "openid-owners.json"), ("openid.toml", "console.pem", "console.key")
+    """Return the paths, by name, of what a backup holds besides a revision: accounts, secrets, OpenID, console TLS."""
+    state_files = ("accounts.json", "openid-owners.json", "secrets.json")
+    config_files = ("openid.toml", "console.pem", "console.key")
     return {name: config.state_dir / name for name in state_files} | {
         name: config.path.with_name(name) for name in config_files
     }
@@ -36,7 +37,7 @@ def _files_outside_revisions(config: FarmConfig) -> dict[str, Path]:
 def backup(
     session: Session, file: Annotated[Path, typer.Argument(metavar="FILE", readable=False, help="The file to make")]
 ) -> None:
-    """Write settings, modules, keys and accounts into FILE.
+    """Write settings, modules, keys, accounts and secrets into FILE.
 
     FILE must not exist yet. Whoever has FILE can act as any node of the cluster. It has no data of applications.
     """
@@ -54,7 +55,7 @@ def backup(
         with suppress(FileNotFoundError):
             others[name] = path.read_text()
     write_new(file, json.dumps(saved.encode() | {"others": others}, indent=1).encode())
-    text = f"{file} has the configuration, modules, keys and accounts of cluster {config.farm}. "
+    text = f"{file} has the configuration, modules, keys, accounts and secrets of cluster {config.farm}. "
     text += "Store the file outside of the cluster."
     session.emit("Backup", {"path": str(file)}, text)
 

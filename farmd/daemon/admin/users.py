@@ -21,7 +21,7 @@ from farmd.base.clock import utc_of_s
 from farmd.base.errors import BadRequest, FarmError, reason
 from farmd.config.durations import MAX_S
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
-from farmd.daemon.runtime.merged_list import COMPARE_S, ListBody, MergedList
+from farmd.daemon.runtime.merged_list import COMPARE_S, ListBody, ListFormat, MergedList
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.admin import NO_SESSION, WRONG_PASSWORD
@@ -59,7 +59,8 @@ class Users(Controller):
             ApiRoute("/v1/accounts", "Accounts", self._give, "GET", admin),
             ApiRoute("/v1/accounts", "Operation", self._take, "POST", admin, is_command=False),
         )
-        self._accounts = MergedList(folder / FILE, "/v1/accounts", accounts, nodes, self._use_accounts)
+        form = ListFormat(accounts.parse, accounts.render, accounts.merged)
+        self._accounts = MergedList(folder / FILE, "/v1/accounts", form, nodes, self._use_accounts)
         self._guard = guard
         self._nodes = nodes
         self._tries = LoginTries()

@@ -121,6 +121,10 @@ class RollingNode(Controller):
         self._lease = stored if stored.boot == boot_id() else RollLease()
         self._apply_lease()
 
+    def holder(self) -> str:
+        """Return the id of the rolling operation that holds this node; "" if none does."""
+        return self._lease.ident
+
     async def step(self) -> StepResult:
         """End a rolling operation's hold on this node once its lease has expired, unless its script still runs.
 

@@ -28,6 +28,7 @@ def concerned(config: FarmConfig, module: str, path: str) -> set[str]:
         for candidate in config.modules
         if candidate.name == module or path in (shared_path.path for shared_path in candidate.shared)
     }
+    owners |= {other.name for other in config.modules if other.application and other.application.name in owners}
     shared = {config.groups[group].name for group in shared_groups(config)}
     if path and not owners & shared:  # Any of them may serve these files.
         return owners | (on_all_nodes(config) - {module.name for module in config.modules if module.proxy})

@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Generic, TypeVar
 
 from farmd.base.errors import writing
 from farmd.base.files.durable import replace_file
@@ -28,17 +28,15 @@ class ListBody:
     text: str
 
 
-class ListFormat(Protocol[T]):
+@dataclass(frozen=True, slots=True)
+class ListFormat(Generic[T]):
     """The pure functions that read, write and merge one kind of list."""
 
-    def parse(self, text: str, /) -> Mapping[str, T]:
-        """Parse the text of `render`. Raises BadRequest."""
-
-    def render(self, entries: Mapping[str, T], /) -> str:
-        """Serialize the entries, for the disk and for other nodes."""
-
-    def merged(self, ours: Mapping[str, T], theirs: Mapping[str, T], /) -> Mapping[str, T]:
-        """Merge two lists. The result must not depend on the order of merges."""
+    parse: Callable[[str], Mapping[str, T]]
+    """The inverse of `render`. It raises BadRequest."""
+    render: Callable[[Mapping[str, T]], str]
+    merged: Callable[[Mapping[str, T], Mapping[str, T]], Mapping[str, T]]
+    """Its result must not depend on the order of merges."""
 
 
 class MergedList(Generic[T]):

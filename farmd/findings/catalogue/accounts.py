@@ -88,7 +88,7 @@ TOKEN_ONLY_DEPLOYS = refusal(
 )
 TOKEN_OF_APPLICATION = ACCOUNT_OF_OTHER_KIND.variant(
     text="a token that may only deploy {application} has no role",
-    remedy="Leave the role out. For a token with a role, choose another name, or first run `farmctl user remove {name}`",
+    remedy="Leave the role out. For a token with one, choose another name, or first run `farmctl user remove {name}`",
 )
 NOT_AN_APPLICATION = NOT_A_USER_NAME.variant(about="application", remedy="Give the `name` from its farm-app.toml")
 SESSION_INVALID = refusal(
