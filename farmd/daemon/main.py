@@ -45,6 +45,7 @@ from farmd.daemon.membership.join import ClusterAdmission
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.mirrors.orphans import OrphanedMirrors
 from farmd.daemon.mirrors.status import ServerNames
+from farmd.daemon.modules.restores import RestoreRoutes
 from farmd.daemon.network.proxied_servers import FormerProxiedServers
 from farmd.daemon.network.setup import clear_host, purge_host, purge_or_log, set_up, set_up_unfiltered
 from farmd.daemon.network.survey import SurveyRoutes
@@ -170,6 +171,7 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
     daemon.add(ServerCertificate(config, daemon.emit))
     daemon.add(OperationRoutes(config, daemon.launcher))
     daemon.add(Patching(config, daemon.launcher, daemon.emit))
+    daemon.add(RestoreRoutes(config.state_dir, daemon.launcher))
     daemon.add(Scheduler(config, nodes, lambda: daemon.guard.accounts, daemon.emit))
     waits = False
     if arguments.has_left_the_farm:

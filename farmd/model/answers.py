@@ -254,6 +254,8 @@ class BackupData(TypedDict):
     failure: str
     """Why the last backup has failed; empty if it has not."""
     held: NotRequired[bool]  # The mirror is new, and none is made until a person confirms its data.
+    asked: NotRequired[bool]  # Somebody has asked this node for a backup, which has not ended yet.
+    answers: NotRequired[int]  # How many such backups this run of farmd has made.
 
 
 class TimerRunData(TypedDict):

@@ -88,7 +88,8 @@ def main() -> None:
     for ignored_by_python in (signal.SIGPIPE, signal.SIGXFSZ):
         signal.signal(ignored_by_python, signal.SIG_DFL)
     argv, environment = shell.invocation(job.backup.command, job.request.environment, "-ec")
-    os.execve(argv[0], [*argv, "backup", *job.clones], environment)
+    shared = [os.path.realpath(path) for path in job.backup.shared_paths if os.path.isdir(path)]
+    os.execve(argv[0], [*argv, "backup", *job.clones, *shared], environment)
 
 
 if __name__ == "__main__":

@@ -55,6 +55,8 @@ class BackupJob:
 
     command: str
     timeout_s: float
+    shared_paths: tuple[str, ...] = ()
+    """More arguments of the command, as far as these folders exist."""
 
 
 @dataclass(frozen=True, slots=True)

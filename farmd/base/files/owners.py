@@ -59,7 +59,14 @@ def give_to_local_owners(top: int, user_ids: IdsByName, group_ids: IdsByName) ->
     `user_ids` and `group_ids` list each name's numbers on all servers; other owners stay. No link is followed. The work
     may be interrupted and repeated on either server: no number has two names. Raises OSError.
     """
-    users, groups = to_local(user_ids, user_id), to_local(group_ids, group_id)
+    change_owners(top, to_local(user_ids, user_id), to_local(group_ids, group_id))
+
+
+def change_owners(top: int, users: Mapping[int, int], groups: Mapping[int, int]) -> None:
+    """Replace the uids in `users` and the gids in `groups`, in the open folder `top` and all below it.
+
+    Both map an old id to a new one. No link is followed. Raises OSError.
+    """
 
     def fail(error: OSError) -> None:
         """Raise an error of the walk, unless a file has merely vanished."""

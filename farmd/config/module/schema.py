@@ -323,7 +323,16 @@ class BackupTable(Table):
     at: TimeOfDay = BACKUP_AT
     """The time of day, on the standby, from which `every` counts."""
     timeout: Duration = BACKUP_TIMEOUT_S
-    """After this time the command is ended, and has failed."""
+    """After this time the command, or `restore`, is ended, and has failed."""
+    restore: BackupCommand = ""
+    """Runs like `command`, but on the primary and in an empty folder. It must write the `directories` there, each with
+    its whole path. `$1` is the backup that was named, and is unset for the newest."""
+    restore_in: StaticFolder = ""
+    """A folder with room for a fetched backup and for the data that a restore sets aside. Default:
+    `/var/lib/farmd/restores`."""
+    shared: bool = False
+    """The cluster's shared paths that the standby has are arguments of `command`, too. `farmctl apply DIR --restore`
+    brings them back."""
 
     def value(self) -> BackupSettings:
         """Return the table as a frozen value."""

@@ -289,6 +289,11 @@ class BackupSettings:
     at: str = BACKUP_AT
     """A time of day. Backups are due then, and at each multiple of `every_s` from it."""
     timeout_s: float = BACKUP_TIMEOUT_S
+    restore: str = ""
+    """A command that writes a backup's files below its working directory."""
+    restore_in: str = ""
+    shared: bool = False
+    """The command also gets the shared paths."""
 
 
 @dataclass(frozen=True, slots=True)

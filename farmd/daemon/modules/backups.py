@@ -30,6 +30,7 @@ from farmd.daemon.mirrors.manager import RESTORING
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.state_file import StateFile
 from farmd.findings.catalogue.agent import STANDBY_TEST_INTERRUPTED
+from farmd.findings.catalogue.restoring import BACKUP_NEEDS_CONFIRMATION
 from farmd.findings.catalogue.trials import TRIAL_GAVE_WAY
 from farmd.model.answers import BackupData
 from farmd.model.runtime.events import ModuleEventType
@@ -53,17 +54,24 @@ class ModuleBackups:
         nodes: ClusterNodes,
         peer: str,
         emit: EmitWithCause,
+        shared_paths: tuple[str, ...] = (),
     ) -> None:
         """Load or create the record of `module`'s backups in `folder`, the folder of its mirror.
 
         `peer` is the mirror's other node. The file `hold_mark` marks that backups are suspended until a person confirms
         the data; it is created if the mirror is new, and lies elsewhere because a new mirror has no folder yet.
+        `shared_paths` are those of the cluster that this node has.
         """
         self._module = module
         self._settings = settings
         self._nodes = nodes
         self._peer = peer
         self._emit = emit
+        self._shared_paths = shared_paths if settings.shared else ()
+        self.is_asked = False
+        """Whether somebody has asked for a backup that has not begun yet."""
+        self._is_answering = False
+        self._answers = 0
         self._result = folder / BACKUP_RESULT
         self._command = hashlib.sha256(settings.command.encode()).hexdigest()[:16]
         self._restoring = folder / RESTORING
@@ -91,6 +99,8 @@ class ModuleBackups:
             overdue=record.is_overdue(self._settings, now_s),
             failure=record.failure,
             held=record.is_held,
+            asked=self.is_asked or self._is_answering,
+            answers=self._answers,
         )
 
     @property
@@ -98,17 +108,25 @@ class ModuleBackups:
         """Whether the backup command of the running standby drill has ended and left its result."""
         return self._result.exists()
 
+    def ask(self) -> None:
+        """Make a backup due at once. Raises Refused while backups wait for a person to confirm or restore the data."""
+        if self._record.is_held or self._restoring.exists():
+            raise BACKUP_NEEDS_CONFIRMATION.error(module=self._module)
+        self.is_asked = True
+
     def due_job(self, *, at_once: bool) -> BackupJob | None:
         """Return the backup that is due, or None. With `at_once`, ignore the pause after a failure.
 
         None also while backups wait for a person to confirm the data, and while a backup is being restored.
         """
         record, settings, now_s = self._record, self._settings, time.time()
+        is_asked, self.is_asked = self.is_asked, False
         if record.is_held or self._restoring.exists():
             return None
+        self._is_answering = is_asked
         is_lacking = record.is_backup_due(settings, self._command, now_s, time.localtime(now_s).tm_gmtoff)
-        if is_lacking and (at_once or record.may_try(settings, self._command, now_s)):
-            return BackupJob(settings.command, settings.timeout_s)
+        if is_asked or (is_lacking and (at_once or record.may_try(settings, self._command, now_s))):
+            return BackupJob(settings.command, settings.timeout_s, self._shared_paths)
         return None
 
     async def allow(self) -> None:
@@ -128,6 +146,7 @@ class ModuleBackups:
         and 0 returned; nothing is recorded if the drill only gave way to other work.
         """
         error = error or STANDBY_TEST_INTERRUPTED.error()
+        is_answer, self._is_answering = self._is_answering, False
         try:
             outcome = from_json(BackupOutcome, json.loads(self._result.read_text()))
         except (OSError, ValueError, LookupError, TypeError):
@@ -137,6 +156,7 @@ class ModuleBackups:
         self._result.unlink(missing_ok=True)
         ended_s = outcome.state_s + outcome.seconds
         if not outcome.failure:
+            self._answers += is_answer
             self._save_record(self._record.succeeded(self._command, outcome.state_s, ended_s))
             self._emit(ModuleEventType.BACKUP_DONE, f"was backed up in {duration(outcome.seconds)}", "", None)
             return outcome.seconds

@@ -33,6 +33,7 @@ from farmd.findings.catalogue.api import (
 from farmd.findings.catalogue.footprint import LOSES_DATA, STANDBY_LACKS, WRITES_OUTSIDE
 from farmd.findings.finding import Finding, Severity
 from farmd.model.answers import (
+    BackupData,
     CatalogueData,
     DirectoriesData,
     ModuleFitnessData,
@@ -160,6 +161,10 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
         backups = host.trial(module).backups
         return backups.merge_peer_record(body) if backups else {}
 
+    async def back_up(module: str) -> BackupData:
+        """Have this standby make a backup now. The module's status tells when it has ended."""
+        return host.trial(host.supervisor(module).config.name).back_up()
+
     async def allow_backups(module: str) -> Operation:
         """Confirm the data of a new mirror, so that its backups begin."""
         if backups := host.trial(module).backups:
@@ -187,6 +192,7 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
         ApiRoute("/v1/modules/{module}/installation", "ModuleInstallation", partial(_installation, host), least=ADMIN),
         ApiRoute("/v1/modules/{module}/stamp", "ModuleStamp", partial(_stamp, host), least=ADMIN),
         ApiRoute("/v1/modules/{module}/backup-record", "BackupRecord", backup_record, "POST", is_command=False),
+        ApiRoute("/v1/modules/{module}/backup", "Backup", back_up, "POST", CONTROL),
         ApiRoute("/v1/modules/{module}/allow-backups", "Operation", allow_backups, "POST"),
         ApiRoute("/v1/modules/{module}/before-update", "Operation", partial(_before_update, host), "POST"),
         ApiRoute("/v1/modules/{module}/resources", "Operation", set_resource, "POST", is_command=False),

@@ -36,11 +36,12 @@ from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.state_file import StateFile
 from farmd.findings.catalogue.agent import STANDBY_TEST_ABORTED, STANDBY_TEST_INTERRUPTED
 from farmd.findings.catalogue.module_commands import NOT_A_STANDBY, STANDBY_TEST_RUNNING
+from farmd.findings.catalogue.restoring import BACKUP_NEEDS_STANDBY, NO_BACKUP_COMMAND
 from farmd.findings.catalogue.trials import NO_STANDBY_TEST, TRIAL_GAVE_WAY
 from farmd.host.cgroups import ControlGroup
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.mirror.datapath.guard_mounts import replica_path
-from farmd.model.answers import TrialData
+from farmd.model.answers import BackupData, TrialData
 from farmd.model.runtime.events import ModuleEventType
 from farmd.modules import memory
 from farmd.modules.machine import ModuleState, Readiness
@@ -117,7 +118,9 @@ class StandbyTrial(Controller):
         hold_mark = supervisor.first_mark.with_name(memory.BACKUPS_HELD)
         if settings := config.pair.backup:
             peer = config.pair.nodes[2 - mirror.node]
-            self.backups = ModuleBackups(config.name, settings, folder, hold_mark, nodes, peer, emit)
+            held = [shared.path for shared in cluster.shared if not shared.nodes or cluster.me.name in shared.nodes]
+            paths = tuple(str(cluster.path.absolute().parent / path) for path in held)
+            self.backups = ModuleBackups(config.name, settings, folder, hold_mark, nodes, peer, emit, paths)
         else:
             StateFile(folder / RECORD_FILE, None).try_remove()
             StateFile(hold_mark, None).try_remove()
@@ -155,6 +158,20 @@ class StandbyTrial(Controller):
             raise STANDBY_TEST_RUNNING.error(module=name)
         self._is_asked = True
         self.wake()
+
+    def back_up(self) -> BackupData:
+        """Ask for a backup, which begins when no drill runs, and return the state of the module's backups.
+
+        Raises FarmError if the module has no backup command or may make no backup, or this node is no ready standby.
+        """
+        name = self._supervisor.config.name
+        if self.backups is None:
+            raise NO_BACKUP_COMMAND.error(module=name)
+        if not self._is_free():
+            raise BACKUP_NEEDS_STANDBY.error(module=name)
+        self.backups.ask()
+        self.wake()
+        return self.backups.data
 
     async def known_failure(self) -> str:
         """Return why the last standby drill failed, if nothing that it depends on has changed since; else "".
@@ -200,8 +217,11 @@ class StandbyTrial(Controller):
         """Request a standby drill if one is wanted or due, and a backup if one is due, together if possible."""
         is_drill = self._is_asked or await self._is_due()
         backup = None
-        if self.backups and (is_drill or (time.monotonic() >= self._settled_s and not self._does_another_run())):
-            backup = self.backups.due_job(at_once=self._is_asked)
+        if self.backups:
+            self.backups.is_asked &= self._is_free()
+            is_quiet = time.monotonic() >= self._settled_s and not self._does_another_run()
+            if is_drill or is_quiet or self.backups.is_asked:
+                backup = self.backups.due_job(at_once=self._is_asked)
         if is_drill or (backup and self._pair.tries_standby and not self._record.impossible):
             await self._request_drill(backup)
         if backup and not self._is_running:

@@ -7,14 +7,14 @@ BACKUP_FAILED = warning(
     "backup-failed",
     "the last backup of {module} has failed: {cause}",
     "The standby has the command's output in /var/lib/farmd/mirrors/{module}/backup.log. farmd tries again by itself, "
-    "and `farmctl module drill {module} --standby` does so at once",
+    "and `farmctl module backup {module}` does so at once",
     runbook="backup-restore",
     events=("module.backup_failed",),
 )
 BACKUP_HELD = warning(
     "backup-held",
     "module {module} makes no backup yet: its mirror is new, and a backup of an empty database would become the latest",
-    "Restore its data, or check that they are the right ones. Then run `farmctl recover --restored {module}`",
+    "Run `farmctl module restore {module}`. If its data are the right ones, run `farmctl recover --restored {module}`",
     runbook="backup-restore",
 )
 BACKUP_OVERDUE = error(
