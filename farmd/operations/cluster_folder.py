@@ -23,12 +23,12 @@ from farmd.config.edit import Set, edit
 from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module import store
-from farmd.config.module.extend import affinity_of, extended, with_access_logs, with_affinity
+from farmd.config.module.extend import affinity_of, extended, with_access_logs, with_affinity, with_data_settings
 from farmd.config.module.folder import MODULES, check_name, load_any, load_modules
 from farmd.config.module.reader import MODULE_FILE
 from farmd.config.module.review import review
 from farmd.config.module.source import PACKAGE_SUFFIX, name_of, stage
-from farmd.config.module.template import TEMPLATE_FILE, TemplateFile, load_template
+from farmd.config.module.template import TEMPLATE_FILE, TemplateFile, load_template, written_backup
 from farmd.config.module.values import ModuleConfig
 from farmd.config.toml_text import read_text, tables
 from farmd.findings.catalogue import cluster_folder
@@ -208,13 +208,16 @@ def _write_planned(
     """Have `plan` make a module from `template` and `options`, write it into `target`, and return the plan's notes.
 
     `source` is the template's folder. An `existing` module only gets the settings that it lacks, and an existing mirror
-    module stays as it is. No notes are returned for a mirror, or if nothing changes. Raises FarmError if `template`
-    contradicts `existing`.
+    module only its `ack` and `[backup]`. No notes are returned for a mirror, or if nothing changes. Raises
+    FarmError if `template` contradicts `existing`.
     """
     if existing is not None and (key := _differing_key(template, existing)):
         raise cluster_folder.TEMPLATE_DIFFERS.error(file=source / TEMPLATE_FILE, module=existing.name, key=key)
-    if existing is not None and existing.pair:
-        return []  # A plan assumes a new mirror.
+    data_settings = source.name, template.ack, written_backup(source / TEMPLATE_FILE)
+    if existing is not None and existing.pair:  # A plan assumes a new mirror.
+        if template.ack or template.backup:
+            (target / MODULE_FILE).write_text(with_data_settings(read_text(target / MODULE_FILE), *data_settings))
+        return []
     planned = plan(template.nodes[0] if template.nodes else None, template.template or source.name, options)
     text, before = planned["text"], ""
     if existing is not None:
@@ -222,7 +225,7 @@ def _write_planned(
         text = extended(before, with_affinity(text, affinity_of(load_any(target))), target / MODULE_FILE)
     text = with_affinity(with_access_logs(text, template.access_log), template.affinity)
     target.mkdir(exist_ok=True)
-    (target / MODULE_FILE).write_text(text)
+    (target / MODULE_FILE).write_text(text := with_data_settings(text, *data_settings))
     return [] if text == before or template.nodes else planned["notes"]
 
 

@@ -19,7 +19,14 @@ from farmd.base.errors import Refused
 from farmd.base.terminal import printable
 from farmd.config.farm.values import Delivery
 from farmd.config.module import store
-from farmd.config.module.extend import affinity_of, extended, inherited_affinity, with_access_logs, with_affinity
+from farmd.config.module.extend import (
+    affinity_of,
+    extended,
+    inherited_affinity,
+    with_access_logs,
+    with_affinity,
+    with_data_settings,
+)
 from farmd.config.module.folder import MODULES, load_any
 from farmd.config.module.reader import MODULE_FILE, parse_module
 from farmd.config.module.source import is_source, name_of
@@ -62,6 +69,9 @@ class NewModule:
     """More access logs for a module from a template, beside those that the template names."""
     affinity: Affinity | None = None
     """The affinity for all rules of a module from a template, also those that it has already."""
+    ack: str = ""
+    backup: Mapping[str, object] = field(default_factory=dict)
+    """The keys of the `[backup]` table of a module from a template."""
 
 
 def add_module(cluster: Clients, config: Path, new: NewModule, operator: Operator) -> Steps[None]:
@@ -78,7 +88,7 @@ def add_module(cluster: Clients, config: Path, new: NewModule, operator: Operato
     with store.undone_if_refused(config, name):
         if not is_source(source):
             yield from _add_from_template(cluster, config, new, name, operator)
-        elif wanted == ReadyOptions() and not new.access_logs and not new.affinity:
+        elif wanted == ReadyOptions() and not (new.access_logs or new.affinity or new.ack or new.backup):
             findings: list[Finding] = []
             try:
                 store.add(config, source.absolute(), new.macros, name, findings.append)
@@ -107,6 +117,11 @@ def add_module(cluster: Clients, config: Path, new: NewModule, operator: Operato
 def _backup_remark(folder: Path) -> str:
     """Return advice on how to back up the mirrored directories of the module in `folder`."""
     pair = load_any(folder).pair
+    if pair and pair.backup:
+        return (
+            f"{folder.name} makes no backup until you restore its data with `farmctl module restore {folder.name}`, "
+            f"or confirm them with `farmctl recover --restored {folder.name}`"
+        )
     paths = shlex.join(pair.directories if pair else ())
     return (
         "the mirrored directories become mount points, so a backup that stays on one file system (tar "
@@ -133,6 +148,7 @@ def _add_from_template(cluster: Clients, config: Path, new: NewModule, name: str
     current = config.absolute().parent / MODULES / name
     plan["text"] = with_access_logs(plan["text"], new.access_logs)
     plan["text"] = with_affinity(plan["text"], _affinity(config, current, plan["text"], new, operator))
+    plan["text"] = with_data_settings(plan["text"], name, new.ack, new.backup)
     with _drafted(current, plan["text"], new) as draft:
         with store.prepared(config, draft, {}, name):
             pass  # It raises what `store.add` would raise.

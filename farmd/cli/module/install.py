@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import os
 import sys
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -76,6 +77,13 @@ AccessLogOption = Annotated[
 ToOption = Annotated[str, typer.Option("--to", metavar="MODULE:PORT", help="Template proxy: the application behind it")]
 ImageOption = Annotated[
     str, typer.Option("--image", metavar="SIZE", help="Template with data: keep the data in an image, e.g. 20G")
+]
+ModuleAckOption = Annotated[
+    str, typer.Option("--ack", metavar="strict|barrier", help="Template with data: what waits for the standby")
+]
+BackupOption = Annotated[
+    Path | None,
+    typer.Option("--backup", metavar="FILE", readable=False, help="Template with data: a file with its [backup] table"),
 ]
 
 
@@ -179,6 +187,8 @@ def add(
     config: ConfigOption = DEFAULT_CONFIG,
     affinity: AffinityOption = None,
     to: ToOption = "",
+    ack: ModuleAckOption = "",
+    backup: BackupOption = None,
 ) -> None:
     """Add a module to all nodes, and start it. A database runs on one node at a time.
 
@@ -192,6 +202,7 @@ def add(
 
     To see beforehand what will happen with a folder or a .safe package, run `farmctl module check SOURCE`.
     """
+    from farmd.config.module.template import load_backup_file
     from farmd.config.safekit.package import parse_settings
     from farmd.operations.module_add import NewModule, add_module
 
@@ -204,6 +215,7 @@ def add(
     request = NewModule(
         source, name, wanted, parse_settings(settings or []), tuple(access_log or ()), parse_affinity(affinity)
     )
+    request = replace(request, ack=ack, backup=load_backup_file(backup) if backup else {})
     session.follow(add_module(session, config, request, terminal_operator(session, yes)))
 
 

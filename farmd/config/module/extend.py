@@ -3,17 +3,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from farmd.config.edit import Append, Set, edit, values_of
+from farmd.config.edit import Append, Remove, Set, edit, values_of
 from farmd.config.farm.schema import FarmFile
 from farmd.config.module.reader import MODULE_FILE, parse_module
-from farmd.config.module.values import TLS, CheckKind, ModuleConfig, ModuleRule
+from farmd.config.module.values import TLS, CheckKind, ModuleConfig, ModuleMode, ModuleRule
 from farmd.config.schema_errors import read_shape
 from farmd.config.shared_paths import overlap
 from farmd.findings.catalogue.operations import MODULE_EXISTS
+from farmd.findings.catalogue.restoring import TEMPLATE_HAS_NO_DATA
 from farmd.model.network.rules import Affinity, Protocol
 
 
@@ -62,6 +63,21 @@ def with_affinity(text: str, affinity: Affinity | None) -> str:
     for i, rule in enumerate(values_of(text).get("rule", ()) if affinity else ()):
         if rule.get("affinity", Affinity.CLIENT_IP) not in (affinity, Affinity.PACKET_ID):
             edits.append(Set(("rule", i, "affinity"), str(affinity)))
+    return edit(text, *edits, file=MODULE_FILE)
+
+
+def with_data_settings(text: str, module: str, ack: str | None, backup: Mapping[str, object]) -> str:
+    """Return the valid module.toml `text` of `module` with `ack`, and with `backup` as its `[backup]` table.
+
+    A setting that is None or empty stays as it is. Raises BadRequest if one is given, and the module has no mirror.
+    """
+    written = values_of(text)
+    if (ack or backup) and written.get("mode") != ModuleMode.MIRROR:
+        raise TEMPLATE_HAS_NO_DATA.error(module=module, key="ack" if ack else "[backup]")
+    table = written.get("backup", {})
+    edits: list[Set | Remove] = [Set(("ack",), ack)] if ack and written.get("ack") != ack else []
+    edits += [Set(("backup", key), value) for key, value in backup.items() if table.get(key) != value]
+    edits += [Remove(("backup", key)) for key in table if backup and key not in backup]
     return edit(text, *edits, file=MODULE_FILE)
 
 

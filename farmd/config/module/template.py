@@ -4,13 +4,15 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 from pydantic import Field
 
 from farmd.config.farm.schema import FilePath, Name, OneAddress, Table, choice
+from farmd.config.module.schema import BackupTable
+from farmd.config.module.values import MODULE_ACKS
 from farmd.config.schema_errors import read_shape
-from farmd.config.toml_text import read_text
+from farmd.config.toml_text import read_text, tables
 from farmd.model.module_options import ReadyOptions
 from farmd.model.network.rules import Affinity
 
@@ -30,6 +32,8 @@ class TemplateFile(Table):
     to: str = ""
     access_log: list[FilePath] = Field(default=[])
     affinity: Annotated[Affinity, choice(Affinity, tuple(Affinity))] | None = None
+    ack: Annotated[str, choice(str, MODULE_ACKS)] | None = None
+    backup: BackupTable | None = None
 
     @property
     def options(self) -> ReadyOptions:
@@ -37,6 +41,23 @@ class TemplateFile(Table):
         standby = self.nodes[1] if self.nodes else ""
         ports = tuple(map(str, self.ports))
         return ReadyOptions(str(self.vip), self.service, ports, standby, tuple(self.directories), self.image, self.to)
+
+
+class BackupFile(Table):
+    """The file that `farmctl module add --backup` names."""
+
+    backup: BackupTable
+
+
+def load_backup_file(file: Path) -> dict[str, Any]:
+    """Read a file with only a `[backup]` table, and return that table's keys as written. Raises ConfigError."""
+    read_shape(BackupFile, read_text(file), file)
+    return written_backup(file)
+
+
+def written_backup(file: Path) -> dict[str, Any]:
+    """Return the keys of the `[backup]` table in the valid `file` as written; {} if it has none."""
+    return dict(tables(read_text(file), file).get("backup", {}))
 
 
 def load_template(file: Path) -> TemplateFile:
