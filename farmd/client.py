@@ -36,7 +36,7 @@ from farmd.findings.catalogue.client import (
     SOCKET_FORBIDDEN,
 )
 from farmd.model.cluster.nodes import LEAVE_WITHIN_S
-from farmd.model.envelope import API_VERSION
+from farmd.model.envelope import API_VERSION, OPERATION_VARIABLE
 from farmd.model.rolling import PROBE_S, CanaryData, CheckOutcomes, RollData
 
 if TYPE_CHECKING:
@@ -59,6 +59,7 @@ if TYPE_CHECKING:
     from farmd.model.explanation import Explanation
     from farmd.model.mirror_change import MirrorChangeData, MirrorChangePlan
     from farmd.model.module_options import MirrorOptions, ReadyOptions
+    from farmd.model.operations import OperationProgress
     from farmd.model.patching import PatchData, PatchJobData
     from farmd.model.refusals import BlockList, BlockResult
     from farmd.model.storydata import StoryData, StoryList
@@ -392,6 +393,29 @@ class Client:
         body = {"command": command, "node": node} | ({"cause": cause} if cause else {})
         return self._call("POST", f"/v1/sync/jobs/{quote(job, safe='')}", "SyncJob", body)
 
+    def begin_operation(self, kind: str, order: Mapping[str, Any]) -> Answer[OperationProgress]:
+        """Begin a planned operation, such as `deploy` or `upgrade`, that goes on without the caller."""
+        return self._call("POST", "/v1/operations", "OperationProgress", {"kind": kind, "order": order})
+
+    def operation(self, name: str, run: int = 0, after: int = 0) -> Answer[OperationProgress]:
+        """Return the record of the operation with the ident `name`, or of the latest one of the kind `name`.
+
+        Its leader adds the steps. If `run` is the record's, it skips the first `after`, and waits a second for one.
+        """
+        target = f"/v1/operations/{quote(name, safe='')}?run={run}&after={after}"
+        return self._call("GET", target, "OperationProgress", extra_s=1)
+
+    def steer_operation(
+        self, name: str, command: str, changes: Mapping[str, Any] | None = None
+    ) -> Answer[OperationProgress]:
+        """`resume`, `cancel` or `abort` the operation `name`. A resumed one gets `changes` to its order's fields."""
+        target = f"/v1/operations/{quote(name, safe='')}/{quote(command, safe='')}"
+        return self._call("POST", target, "OperationProgress", {"changes": changes})
+
+    def save_operation(self, record: Mapping[str, Any]) -> Answer[OperationProgress]:
+        """Store the `record` of an operation. Only the operation's own process calls this."""
+        return self._call("POST", f"/v1/operations/{record['ident']}/save", "OperationProgress", {"record": record})
+
     def begin_deployment(self, **wanted: Any) -> Answer[DeploymentData]:
         """Begin a deployment that goes on without the caller. It takes the fields of `model.rolling.ReleaseOrder`."""
         return self._call("POST", "/v1/deployments", "Deployment", wanted)
@@ -650,6 +674,7 @@ class Client:
         # farmd must stop waiting for another node before this client times out. Otherwise farmd's error would be lost.
         headers = {"Content-Type": "application/json", "Farmd-Within": f"{within_s * 0.95:g}"}
         headers |= {"Farmd-For": user} if (user := os.environ.get("SUDO_USER")) else {}
+        headers |= {"Farmd-Operation": ident} if (ident := os.environ.get(OPERATION_VARIABLE)) else {}
         payload = b"" if body is None else json.dumps(body).encode()
         if self._https is not None:
             return read_answer(*self._https.exchange(method, target, headers, payload, within_s), self._https.url, kind)

@@ -14,6 +14,7 @@ import typer
 from farmd.base.errors import reason
 from farmd.base.files.links import real_path
 from farmd.base.terminal import printable
+from farmd.cli.operation import AbortOption, AttachOption, ResumeOption, steered
 from farmd.cli.options import CheckTimeoutOption, LastNodeOption, WithinOption
 from farmd.cli.output import print_note
 from farmd.cli.session import Session, verb
@@ -22,9 +23,7 @@ from farmd.findings.catalogue.releases import BAD_ARCHIVE, DEPLOY_USAGE
 from farmd.findings.catalogue.rolling import DEPLOY_SOURCE_MISSING
 from farmd.findings.catalogue.sync import NOT_A_RELEASE
 from farmd.model.rolling import CHECK_S, DRAIN_S, ReleaseOrder
-from farmd.operations import archive
-from farmd.operations.attach import attach as attach_to
-from farmd.operations.attach import begin
+from farmd.operations import archive, follower
 from farmd.operations.deploy import find_target
 from farmd.operations.sync import sync
 
@@ -57,7 +56,9 @@ def deploy(
     within: WithinOption = DRAIN_S,
     check_timeout: CheckTimeoutOption = CHECK_S,
     force: LastNodeOption = False,
-    attach: Annotated[bool, typer.Option("--attach", help="Follow this node's latest deployment again")] = False,
+    attach: AttachOption = False,
+    resume: ResumeOption = False,
+    abort: AbortOption = False,
 ) -> None:
     """Publish a directory node by node, and go back if a check fails.
 
@@ -65,10 +66,10 @@ def deploy(
     its clients back when its checks pass. After a failure or Ctrl-C all nodes have the old files again. If farmctl is
     killed or its connection drops, the deployment goes on.
     """
-    if attach == (directory is not None):
+    if (attach or resume or abort) == (directory is not None):
         raise DEPLOY_USAGE.error()
     if directory is None:
-        session.follow(attach_to(session))
+        steered(session, "deploy", attach, resume, abort)
         return
     target = os.path.abspath(to) if to else None
     if is_unpacked := str(directory) == "-":
@@ -97,9 +98,9 @@ def deploy(
             canary_seconds=canary_time,
             is_unpacked=is_unpacked,
         )
-        deployment = begin(session, order)
+        deployment = follower.begin(session, "deploy", order)
         unpacked.pop_all()  # The deployment may outlast farmctl, and removes the files itself.
-    session.follow(attach_to(session, deployment))
+    session.follow(follower.follow(session, deployment))
 
 
 def _real_folder(directory: Path) -> str:

@@ -14,7 +14,7 @@ from farmd.cli.module_text import shared_paths_table
 from farmd.cli.session import Session, verb
 from farmd.model.rolling import ReleaseOrder
 from farmd.operations import sync as operation
-from farmd.operations.attach import publish_or_roll_back
+from farmd.operations.deploy import publish_or_roll_back
 
 PathsArgument = Annotated[
     list[str] | None,

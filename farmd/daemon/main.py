@@ -27,9 +27,10 @@ from farmd.config import excerpt
 from farmd.config.farm import reader
 from farmd.config.farm.values import Member, ServerConfig
 from farmd.daemon.admin.certificate import ServerCertificate
+from farmd.daemon.admin.errands import ErrandRoutes
 from farmd.daemon.admin.load import ServerLoad
 from farmd.daemon.admin.openid import OpenIdRoutes
-from farmd.daemon.admin.operations import OperationRoutes
+from farmd.daemon.admin.operations import Operations
 from farmd.daemon.admin.patching import Patching
 from farmd.daemon.admin.scheduler import Scheduler
 from farmd.daemon.admin.support import SupportRoutes
@@ -169,7 +170,10 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
     )
     daemon.add(ClusterAdmission(coordinator, config, daemon.emit))
     daemon.add(ServerCertificate(config, daemon.emit))
-    daemon.add(OperationRoutes(config, daemon.launcher))
+    operations = Operations(config, daemon.launcher, nodes, daemon.heard, coordinator.between_changes, daemon.emit)
+    daemon.add(operations)
+    daemon.add(ErrandRoutes(config, daemon.launcher, operations))
+    daemon.add(PackageUpgrade(config.state_dir, operations, daemon.emit))
     daemon.add(Patching(config, daemon.launcher, daemon.emit))
     daemon.add(RestoreRoutes(config.state_dir, daemon.launcher))
     daemon.add(Scheduler(config, nodes, lambda: daemon.guard.accounts, daemon.emit))
@@ -220,7 +224,6 @@ def _make_daemon(
     `nodes` calls the cluster's other nodes and `members` lists them all; outside a cluster leave both out.
     """
     daemon = Daemon(server, arguments.config, SystemdUnits() if arguments.systemd else PlainProcesses())
-    daemon.add(PackageUpgrade(server.state_dir, daemon.launcher, daemon.emit))
     daemon.add(SupportRoutes(server.api_socket, arguments.config, server.name, nodes))
     daemon.add(SurveyRoutes())
     daemon.add(ServerLoad(server.state_dir))
@@ -229,6 +232,7 @@ def _make_daemon(
     mirrors = Mirrors(folder_, daemon.launcher, daemon.emit, names, slack=server.slack, emits_found=is_news)
     daemon.add(mirrors)
     if nodes is None:
+        daemon.add(PackageUpgrade(server.state_dir, None, daemon.emit))
         daemon.add(OrphanedMirrors(server, mirrors))
         daemon.add(FormerProxiedServers(server.state_dir, daemon.emit))
     return daemon

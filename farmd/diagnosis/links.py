@@ -33,6 +33,7 @@ from farmd.findings.catalogue import (
     proxy,
     recovery,
     resync,
+    runner,
     sync,
     traffic,
     updates,
@@ -72,7 +73,7 @@ TAKEN_OUT = codes(members.NODE_DRAINED, members.NODE_LEAVING, members.NODE_LEFT)
 PLANNED = TAKEN_OUT | codes(
     members.NODE_JOINING, traffic.NODE_RECOVERING, traffic.ROLL_UNDER_WAY, health.SERVICE_STOPPED,
     health.MODULE_STOPPED, mirrors.MIRROR_STOPPED, updates.APPLICATION_UPDATING,
-    patching.PATCH_UNDER_WAY,
+    patching.PATCH_UNDER_WAY, runner.OPERATION_UNDER_WAY,
 )
 STANDBY_BEHIND = codes(mirrors.NOT_IN_SYNC, agent.PEER_LOST, agent.RESYNC_FAILED, host.MIRROR_PORT_CLOSED)
 """Both nodes of a mirror report these. The one to look at is the standby."""

@@ -72,6 +72,9 @@ class Launcher(Protocol):
         runs.
         """
 
+    async def is_shutting_down(self) -> bool:
+        """Return whether this server is on its way to a halt or a reboot, so that nothing can be started."""
+
 
 async def launch(
     launcher: Launcher, program: LastingProcess, name: str, poll: Callable[[], Awaitable[_T | None]]
@@ -149,6 +152,10 @@ class PlainProcesses:
             process.kill()
             await reap(process.pid)
 
+    async def is_shutting_down(self) -> bool:
+        """Return False: without systemd, nothing tells of a shutdown."""
+        return False
+
 
 def _begin(program: LastingProcess) -> subprocess.Popen[bytes]:
     """Spawn `program` in a new session. This uses `subprocess`, because asyncio kills children when its loop closes."""
@@ -217,3 +224,8 @@ class SystemdUnits:
     async def end(self, program: LastingProcess) -> None:
         """Kill the unit of `program`, as `systemctl kill` does."""
         await systemd.kill(program.unit)
+
+    async def is_shutting_down(self) -> bool:
+        """Return whether systemd is stopping the whole system."""
+        result = await command.run(["systemctl", "show", "--property=SystemState", "--value"], "See `systemctl status`")
+        return result.output.strip() == "stopping"

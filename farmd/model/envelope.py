@@ -6,6 +6,8 @@ from __future__ import annotations
 from typing import Any, TypedDict
 
 API_VERSION = "farm/v1"
+OPERATION_VARIABLE = "FARMD_OPERATION"
+"""The environment variable that names the planned operation of a process. The client passes it to farmd."""
 
 
 class Envelope(TypedDict):

@@ -42,6 +42,22 @@ class ReleaseOrder:
     """farmctl has unpacked `source` from an archive, and it is removed afterwards."""
 
 
+@dataclass(frozen=True, slots=True)
+class ModuleRollOrder:
+    """A restart of `module`, or a run of its `script` with `arguments`, on one node after the other."""
+
+    module: str
+    script: str = ""
+    arguments: list[str] | None = None
+    restarts: bool = False
+    """The module is restarted after the script, unless it is stopped on that node."""
+    stopstart: bool = False
+    """A restart waits for all that the module needs, before the start."""
+    within_seconds: int = DRAIN_S
+    check_timeout_seconds: float = START_S
+    force: bool = False
+
+
 class CheckOutcome(TypedDict):
     """One probe of one check. `said` is the check's own words."""
 

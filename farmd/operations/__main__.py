@@ -5,116 +5,99 @@ from __future__ import annotations
 
 import argparse
 import fcntl
-import json
 import os
 import signal
 import sys
 import threading
-import time
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
-from farmd.base.envelope import error_data
-from farmd.base.errors import FarmError
-from farmd.base.phrases import paragraph
+from farmd.base.net.codec import from_json, to_json
 from farmd.findings.catalogue import kinds_by_code
-from farmd.model.rolling import START_S, ReleaseOrder
+from farmd.model.envelope import OPERATION_VARIABLE
+from farmd.model.operations import OperationRecord
+from farmd.operations import clock
 from farmd.operations.clients import Clients
-from farmd.operations.deploy import run_release_order
-from farmd.operations.members import remove_member
-from farmd.operations.module_roll import restart_in_turn
-from farmd.operations.patch import patch
-from farmd.operations.progress import Progress, Steps, run
-from farmd.operations.record import INTERRUPTED, as_line, cancel_file
-from farmd.operations.rolling import RollPace
-from farmd.operations.upgrade import upgrade_all
+from farmd.operations.kinds import load_kind
+from farmd.operations.progress import Progress, is_restarting, retry, run
+from farmd.operations.record import as_line, cancel_file, steps_file
+from farmd.operations.runner import conduct
 
 _POLL_S = 0.1
+_ANSWER_S = 20.0
 
 
-def main(words: Sequence[str]) -> int:
-    """Run the operation that the arguments `words` name, print and record its progress, and return the exit code."""
-    arguments = _parser().parse_args(words)
-
-    def record(progress: Progress) -> None:
-        """Print one step of progress, and append it to the steps file."""
-        # A full disk must not end a removal or an upgrade halfway.
-        with suppress(OSError):
-            sys.stdout.buffer.write(f"{progress.line}\n".encode(errors="replace"))
-            sys.stdout.flush()
-        with suppress(OSError), arguments.steps.open("a") as file:
-            file.write(as_line(progress))
-
+def main(words: Sequence[str]) -> None:
+    """Run the operation that the arguments `words` name, and log its progress."""
+    parser = argparse.ArgumentParser(prog="python -m farmd.operations")
+    parser.add_argument("--socket", type=Path, required=True)
+    parser.add_argument("--log", type=Path, required=True, help="the file to which the standard output goes")
+    parser.add_argument("operation")
+    parser.add_argument("run")
+    given = parser.parse_args(words)
     with suppress(OSError):
         # It stays open, and so locked, until the process ends.
-        fcntl.flock(
-            os.open(arguments.steps, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o644), fcntl.LOCK_EX
-        )
+        fcntl.flock(os.open(steps_file(given.log), os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o644), fcntl.LOCK_EX)
+    kinds_by_code()  # An error needs the catalogue, and an upgrade or a patch may replace its files under this process.
+    cluster = Clients(given.socket)
+    if given.operation == "patch":
+        _former_patch(cluster, Path(given.run), given.log)
+        return
+    client = cluster.patient(_ANSWER_S).client()
+    answer = retry(partial(client.operation, given.operation), 3 * _ANSWER_S, is_restarting, _POLL_S)
+    record = from_json(OperationRecord, answer.data["record"])
+    if (str(record.run), record.leader) != (given.run, answer.node):
+        return
+
+    def store(new: OperationRecord) -> OperationRecord:
+        """Have farmd save the record `new`, and return it with any request of a person."""
+        return from_json(OperationRecord, client.save_operation(to_json(new)).data["record"])
+
+    # The client names both to farmd: the person for the history, and the operation for its lock.
+    os.environ.update({"SUDO_USER": record.by, OPERATION_VARIABLE: record.ident})
+    steps = conduct(load_kind(record.kind), record, cluster, store)
+    _interrupt_when(cancel_file(given.log))
+    run(steps, partial(_log_step, given.log))
+
+
+def _former_patch(cluster: Clients, folder: Path, log: Path) -> None:
+    """Run the patch whose record lies in `folder`."""
+    from farmd.base.envelope import error_data
+    from farmd.base.errors import FarmError
+    from farmd.operations.patch import patch
+
     try:
-        run(_operation(arguments), record)
+        run(patch(cluster, folder), partial(_log_step, log))
     except FarmError as error:
-        text = paragraph(error.subject, error.cause, error.next_step)
-        record(Progress("error", text, values=error_data(error), outcome="error", kind="remark"))
-        return 1
+        _log_step(log, Progress("error", str(error), values=error_data(error), outcome="error", kind="remark"))
     except KeyboardInterrupt:
-        record(Progress(INTERRUPTED, "it was cancelled", outcome="error", kind="remark"))
-        return 1
-    return 0
+        _log_step(log, Progress("interrupted", "it was cancelled", outcome="error", kind="remark"))
+
+
+def _log_step(log: Path, progress: Progress) -> None:
+    """Print `progress`, and append it to the steps beside `log`. A full disk must not end an operation halfway."""
+    with suppress(OSError):
+        sys.stdout.buffer.write(f"{progress.line}\n".encode(errors="replace"))
+        sys.stdout.flush()
+    with suppress(OSError), steps_file(log).open("a") as file:
+        file.write(as_line(progress))
 
 
 def _interrupt_when(cancel: Path) -> None:
-    """Start a thread that sends SIGINT to the calling thread, as Ctrl-C would, once the file `cancel` exists."""
+    """Send SIGINT to the calling thread, as Ctrl-C would, once the file `cancel` exists."""
 
     def watch() -> None:
         """Wait for the cancel file, then interrupt the main thread."""
         while not cancel.exists():
-            time.sleep(_POLL_S)
+            clock.sleep(_POLL_S)
         signal.pthread_kill(main_thread, signal.SIGINT)
 
     main_thread = threading.get_ident()
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    threading.Thread(target=watch, daemon=True).start()
-
-
-def _operation(given: argparse.Namespace) -> Steps[None]:
-    """Return the generator of steps for the operation that the parsed command line names."""
-    cluster = Clients(given.socket)
-    if given.operation == "release":
-        os.environ["SUDO_USER"] = given.by  # The client names it to farmd, for the history.
-        _interrupt_when(cancel_file(given.steps))
-        return run_release_order(cluster, ReleaseOrder(**json.loads(given.order)))
-    if given.operation == "patch":
-        kinds_by_code()  # An error needs the catalogue, and the patch may replace its files under this process.
-        return patch(cluster, given.folder)
-    if given.operation == "upgrade":
-        return upgrade_all(cluster, given.files)
-    if given.operation in ("restart", "stopstart"):
-        return restart_in_turn(cluster, given.module, RollPace(START_S, given.within, given.force), given.operation)
-    return remove_member(cluster, given.node, force=given.force, alone=given.alone)
-
-
-def _parser() -> argparse.ArgumentParser:
-    """Build the command-line parser, with one subcommand per operation."""
-    parser = argparse.ArgumentParser(prog="python -m farmd.operations")
-    parser.add_argument("--socket", type=Path, required=True)
-    parser.add_argument("--steps", type=Path, required=True)
-    operations = parser.add_subparsers(dest="operation", required=True)
-    operations.add_parser("upgrade").add_argument("files", type=Path, nargs="+")
-    operations.add_parser("patch").add_argument("folder", type=Path)
-    release = operations.add_parser("release")
-    release.add_argument("--by", required=True)
-    release.add_argument("order")
-    remove = operations.add_parser("remove")
-    remove.add_argument("--force", action="store_true")
-    remove.add_argument("--alone", action="store_true")
-    remove.add_argument("node")
-    restart = operations.add_parser("restart", aliases=["stopstart"])
-    restart.add_argument("--force", action="store_true")
-    restart.add_argument("--within", type=int, required=True)
-    restart.add_argument("module")
-    return parser
+    clock.in_thread(watch)
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    main(sys.argv[1:])

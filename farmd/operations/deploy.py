@@ -7,22 +7,26 @@ Each node is checked before it has clients again, and a failure undoes it all.
 from __future__ import annotations
 
 import os
-import time
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
-from farmd.base.errors import FarmError
+from farmd.base.errors import BadRequest, FarmError
 from farmd.base.phrases import counted, listed
 from farmd.findings.catalogue import rolling
-from farmd.findings.catalogue.sync import NOTHING_IS_SHARED, SYNC_UNDONE
-from farmd.model.rolling import CanaryData, ReleaseOrder
+from farmd.findings.catalogue.api import OUT_OF_RANGE
+from farmd.findings.catalogue.sync import NOTHING_IS_SHARED, SYNC_UNDONE, UNKNOWN_SYNC_WORD
+from farmd.model.rolling import RELEASE_ACTIONS, CanaryData, ReleaseOrder
+from farmd.operations import clock, follower
 from farmd.operations.archive import remove_unpacked
 from farmd.operations.clients import Clients
 from farmd.operations.progress import Progress, Steps, run, uninterrupted, wait
 from farmd.operations.release import StagedRelease
 from farmd.operations.roll_leases import NodeGone
 from farmd.operations.rolling import Roll, RollPace, well_served
-from farmd.operations.sync import sync
+from farmd.operations.runner import NoState, OperationKind, Run
+from farmd.operations.sync import FollowedJob, sync
 
 _RELOAD_S = 0.3
 """A reload command may only send a signal. A probe right after it would ask the old workers."""
@@ -61,6 +65,52 @@ def _resembles(source: str, directory: str) -> bool:
         return False
 
 
+def publish_or_roll_back(cluster: Clients, order: ReleaseOrder, *, scan: bool = False) -> Steps[None]:
+    """Publish or roll back shared paths as `order` says, and yield the progress.
+
+    This goes node by node if the sync agent asks for that, and otherwise on all nodes at once. With `scan`, the agent
+    looks at every file for changes, not only at those that inotify names.
+    """
+    wanted: dict[str, Any] = {"version": order.version, "note": order.note, "accept": order.accept, "scan": scan}
+    try:
+        job = FollowedJob(cluster, order.action, order.paths or (), prefers_turns=True, **wanted)
+    except BadRequest:  # As from a node of release 8c51dd8b.
+        yield from sync(cluster, order.action, order.paths or (), **wanted)
+        return
+    yield from job.follow()
+    if any(step["step"] == "needs-turns" for step in job.steps):
+        yield from follower.start(cluster, "deploy", replace(order, force=True))
+    else:
+        yield job.result()
+
+
+def _check_order(order: ReleaseOrder) -> None:
+    """Raise BadRequest if the action or the canary's share of `order` is impossible."""
+    if order.action not in RELEASE_ACTIONS:
+        raise UNKNOWN_SYNC_WORD.error(name="action", word=repr(order.action), known=RELEASE_ACTIONS)
+    if not 0 <= order.canary_percent <= 50:
+        raise OUT_OF_RANGE.error(name="canary_percent", text=order.canary_percent, span="whole number from 0 to 50")
+
+
+def _clean_up(deployment: Run[ReleaseOrder, NoState]) -> Steps[None]:
+    """Delete the unpacked archive of a deployment that has not ended well. The nodes go back by themselves."""
+    if deployment.order.is_unpacked:
+        remove_unpacked(deployment.order.source)
+    yield from ()
+
+
+KIND = OperationKind(
+    ReleaseOrder,
+    NoState,
+    lambda deployment: run_release_order(deployment.cluster, deployment.order),
+    what=lambda order: _NOUNS[order.action] + (f" of {listed(order.paths)}" if order.paths else ""),
+    command="deploy",
+    check=_check_order,
+    undo=_clean_up,
+    goes_on=False,
+)
+
+
 def run_release_order(cluster: Clients, order: ReleaseOrder) -> Steps[None]:
     """Deploy, publish or roll back shared paths node by node, as `order` says. A failure undoes it on all nodes."""
     pace = RollPace(order.check_timeout_seconds, order.within_seconds, order.force)
@@ -68,15 +118,16 @@ def run_release_order(cluster: Clients, order: ReleaseOrder) -> Steps[None]:
     wanted = {name: getattr(order, name) for name in ("source", "owner", "version", "note", "accept")}
     rollout = None
     try:
-        with Roll(cluster, noun, pace) as roll:
-            roll.refuse_older()
-            # The release ends first, so a node that could not go back in its turn does so before it gets clients.
-            with StagedRelease(cluster, order.action, order.paths or (), roll=roll.leases.ident, **wanted) as release:
-                if (yield from release.prepare()):
-                    roll.what = f"{noun} of {listed(order.paths or release.paths)}"
-                    roll.leases.narrow(roll.what, release.paths)
-                    rollout = _Rollout(roll, release, order)
-                    yield from rollout.run()
+        # The release ends first, so a node that could not go back in its turn does so before it gets clients.
+        with (
+            Roll(cluster, noun, pace) as roll,
+            StagedRelease(cluster, order.action, order.paths or (), roll=roll.leases.ident, **wanted) as release,
+        ):
+            if (yield from release.prepare()):
+                roll.what = f"{noun} of {listed(order.paths or release.paths)}"
+                roll.leases.narrow(roll.what, release.paths)
+                rollout = _Rollout(roll, release, order)
+                yield from rollout.run()
     except FarmError:
         if order.action == "publish" and rollout is not None and rollout.is_rejected:
             yield from _set_edit_aside(cluster, order.paths or release.paths, roll.leases.ident)
@@ -176,7 +227,7 @@ class _Rollout:
         """
         failed_before = self._release.failing.get(node, set())
         yield from self._roll.start_given_up(node, (module for module, _ in failed_before))
-        time.sleep(_RELOAD_S)
+        clock.sleep(_RELOAD_S)
         if "unhealthy" in (self._order.accept or ()) and self._order.action != "deploy":
             with suppress(FarmError):
                 return (yield from self._roll.check(node))
@@ -243,7 +294,7 @@ class _Rollout:
                 if node != self._out:
                     yield from self._roll.take_out(node, is_proven=True, cuts=self._release.is_loaded)
                 if (yield from self._revert(node)):
-                    time.sleep(_RELOAD_S)
+                    clock.sleep(_RELOAD_S)
                     yield from self._roll.recover(node, self._release.failing.get(node, ()))
                     yield from self._roll.give_back(node)
             except NodeGone:

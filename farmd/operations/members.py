@@ -24,9 +24,11 @@ from farmd.findings.catalogue.operations import (
 from farmd.findings.finding import reworded
 from farmd.model.answers import MemberData
 from farmd.model.cluster.nodes import SILENT, MemberState, Role
+from farmd.model.operations import RemovalOrder
 from farmd.operations.change import commit, not_in_force, patient_client, wait_for_voters, wait_in_force
 from farmd.operations.clients import Clients
 from farmd.operations.progress import Progress, Steps, done, wait_until
+from farmd.operations.runner import NoState, OperationKind
 from farmd.operations.undrain import give_up_lost
 
 _LEAVE_S = 60
@@ -67,6 +69,15 @@ def remove_member(cluster: Clients, node: str, *, force: bool = False, alone: bo
     yield done(
         f"{node} is no longer in the cluster. To remove farmd from it, run `farmctl node uninstall --purge` there."
     )
+
+
+KIND = OperationKind(
+    RemovalOrder,
+    NoState,  # The configuration shows how far a removal is.
+    lambda run: remove_member(run.cluster, run.order.node, force=run.order.force, alone=run.order.alone),
+    what=lambda order: f"removal of {order.node}",
+    command="node remove {node}",
+)
 
 
 def replace_member(

@@ -3,69 +3,83 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import dataclass, field
 from math import inf
 
 from farmd.base.errors import NotFound
 from farmd.base.phrases import listed, state_word
 from farmd.base.terminal import printable
+from farmd.findings.catalogue.api import WITHIN_OUT_OF_RANGE
 from farmd.findings.catalogue.operations import MODULE_DID_NOT_START, MODULE_TIMED_OUT, STOPPED_MODULE_NOT_RESTARTED
 from farmd.findings.catalogue.rolling import RESTART_MISSED, ROLL_SCRIPT_FAILED
 from farmd.findings.finding import reworded
 from farmd.model.answers import ModuleData
-from farmd.operations.clients import Clients
+from farmd.model.rolling import ModuleRollOrder
+from farmd.model.runtime.callers import AccessRole
 from farmd.operations.module_condition import condition, start_failure
 from farmd.operations.progress import Progress, Steps, done, wait
 from farmd.operations.roll_leases import NodeGone
 from farmd.operations.rolling import Roll, RollPace
+from farmd.operations.runner import OperationKind, Run
 
 
-def restart_in_turn(cluster: Clients, module: str, pace: RollPace, verb: str = "restart") -> Steps[None]:
-    """Restart `module` on one node after the other, each drained meanwhile, and yield each node's result.
+@dataclass(slots=True)
+class RollState:
+    """How far a roll is: the nodes that have `finished`, and the `node` whose script was started last."""
 
-    `verb` is `restart` or `stopstart`, and `pace` has the time limits. A node that is away, or where the module is
-    stopped, fails the command once the other nodes are done.
+    finished: list[str] = field(default_factory=list)
+    node: str = ""
+
+
+def restart_in_turn(run: Run[ModuleRollOrder, RollState]) -> Steps[None]:
+    """Restart a module on one node after the other, each drained meanwhile, and yield each node's result.
+
+    A node that is away, or where the module is stopped, fails the command once the other nodes are done.
     """
-    with Roll(cluster, f"restart of {module}", pace, module=module) as roll:
+    module, verb, pace = run.order.module, "stopstart" if run.order.stopstart else "restart", _pace(run.order)
+    with Roll(run.cluster, run.record.what, pace, module=module) as roll:
         before = _module_by_node(roll, module)
         started = [node for node, status in before.items() if status["wanted"]]
         if not started:
             raise STOPPED_MODULE_NOT_RESTARTED.error(module=module)
-        stopped = [node for node in before if node not in started]
 
         def take_turn(node: str) -> Steps[None]:
             """Restart the module on `node`, with the node drained meanwhile."""
-            restart = _restart(roll, node, module, verb, pace.check_s)
-            # An older farmd gives its new clients away by itself, but does not wait for its requests.
-            yield from restart if node in roll.leases.older else roll.while_drained(node, restart)
+            return roll.while_drained(node, _restart(roll, node, module, verb, pace.check_s))
 
-        finished = yield from roll.for_each_node(sorted(started, key=lambda node: before[node]["serving"]), take_turn)
+        finished = yield from _each_node_left(
+            run, roll, sorted(started, key=lambda node: before[node]["serving"]), take_turn
+        )
+    run.state = RollState()
     if missed := [node for node in (*roll.leases.away, *started) if node not in finished]:
         raise RESTART_MISSED.error(module=module, missed=missed, finished=finished)
-    if stopped:
+    if stopped := [node for node in before if node not in started]:
         raise reworded(STOPPED_MODULE_NOT_RESTARTED.error(module=module), subject=f"{module} on {listed(stopped)}")
     yield Progress("done", f"{module} was restarted on {listed(finished)}", outcome="done")
 
 
-def run_in_turn(
-    cluster: Clients, module: str, script: str, arguments: Sequence[str], pace: RollPace, *, restarts: bool
-) -> Steps[None]:
-    """Run a `script` of `module` with `arguments` on one node after the other, each drained meanwhile.
+def run_in_turn(run: Run[ModuleRollOrder, RollState]) -> Steps[None]:
+    """Run a module's script on one node after the other, each drained meanwhile.
 
-    With `restarts`, the module is restarted after each run, unless it is stopped on that node. `pace` has the time
-    limits. The first failure raises FarmError, and the remaining nodes are left alone.
+    The first failure raises FarmError, and the remaining nodes are left alone.
     """
-    wanted = {"module": module, "script": script, "arguments": list(arguments)}
-    with Roll(cluster, f"run of {module}'s {script}", pace, module=module) as roll:
-        roll.refuse_older()
+    module, script, pace = run.order.module, run.order.script, _pace(run.order)
+    wanted = {"module": module, "script": script, "arguments": run.order.arguments or []}
+    if run.record.cut_offs and run.state.node:  # Only a person knows whether the script may run twice.
+        cause = f"the operation was cut off while {script} ran, so its result is unknown"
+        raise ROLL_SCRIPT_FAILED.error(module=module, node=run.state.node, cause=cause)
+    with Roll(run.cluster, run.record.what, pace, module=module) as roll:
         before = _module_by_node(roll, module)
         for node in before:
             with suppress(NodeGone):
                 roll.leases.steer(node, "script", dry_run=True, **wanted)
 
-        def run(node: str) -> Steps[None]:
+        def run_script(node: str) -> Steps[None]:
             """Run the script on `node` and wait for its end, then restart the module there if asked to."""
+            run.state.node = node
+            run.save()
             yield Progress("script", f"{node}: runs {script}", node)
             roll.leases.steer(node, "script", **wanted)
             # farmd ends a script that takes too long.
@@ -73,11 +87,61 @@ def run_in_turn(
             if (failure := roll.leases.state(node)["script_failure"]) != "":
                 cause = failure or f"farmd has restarted while {script} ran, so its result is unknown"
                 raise ROLL_SCRIPT_FAILED.error(module=module, node=node, cause=cause)
-            if restarts and before[node]["wanted"]:
+            if run.order.restarts and before[node]["wanted"]:
                 yield from _restart(roll, node, module, "restart", pace.check_s, is_result=False)
 
-        finished = yield from roll.for_each_node(list(before), lambda node: roll.while_drained(node, run(node)))
+        finished = yield from _each_node_left(
+            run, roll, list(before), lambda node: roll.while_drained(node, run_script(node))
+        )
     yield done(f"{script} has run on {listed(finished)}", roll.leases.me)
+
+
+def _each_node_left(
+    run: Run[ModuleRollOrder, RollState], roll: Roll, nodes: Sequence[str], take_turn: Callable[[str], Steps[None]]
+) -> Steps[list[str]]:
+    """Run `take_turn` for each of `nodes` that has not finished, saving after each. Return all that have finished."""
+
+    def take_and_save(node: str) -> Steps[None]:
+        """Take the step of `node`, unless an earlier run has."""
+        if node not in run.state.finished:
+            yield from take_turn(node)
+            run.state = RollState([*run.state.finished, node])
+            run.save()
+
+    yield from roll.for_each_node(sorted(nodes, key=lambda node: node not in run.state.finished), take_and_save)
+    return run.state.finished
+
+
+def _pace(order: ModuleRollOrder) -> RollPace:
+    """Return the time limits of `order`."""
+    return RollPace(order.check_timeout_seconds, order.within_seconds, order.force)
+
+
+def _check_order(order: ModuleRollOrder) -> None:
+    """Raise BadRequest if `order` gives the requests a negative time to end."""
+    if order.within_seconds < 0:
+        raise WITHIN_OUT_OF_RANGE.error(within_s=order.within_seconds)
+
+
+RESTART = OperationKind(
+    ModuleRollOrder,
+    RollState,
+    restart_in_turn,
+    what=lambda order: f"restart of {order.module}",
+    command="module restart {module}",
+    check=_check_order,
+    node_fields=("finished",),
+    role=AccessRole.CONTROL,
+)
+ROLL = OperationKind(
+    ModuleRollOrder,
+    RollState,
+    run_in_turn,
+    what=lambda order: f"run of {order.module}'s {order.script}",
+    command="module roll {module}",
+    check=_check_order,
+    node_fields=("finished", "node"),
+)
 
 
 def _module_by_node(roll: Roll, module: str) -> dict[str, ModuleData]:
@@ -87,7 +151,7 @@ def _module_by_node(roll: Roll, module: str) -> dict[str, ModuleData]:
     """
     statuses = {}
     missing = None
-    for node in (*roll.nodes, *roll.leases.older):
+    for node in roll.nodes:
         try:
             statuses[node] = roll.leases.ask(node, lambda client: client.module(module)).data
         except NodeGone:

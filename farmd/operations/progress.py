@@ -11,23 +11,23 @@ An operation prints nothing. It fails by raising an error of the catalogue.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from math import inf
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from farmd.base.envelope import envelope
 from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, TimedOut
+from farmd.operations import clock
 
 if TYPE_CHECKING:
-    from concurrent.futures import Future
-    from threading import Thread
-
     from farmd.client import Answer
 
 T = TypeVar("T")
 
+INTERRUPTED = "interrupted"
+"""The last step of an operation that was cancelled."""
 _POLL_S = 0.1
 _REMIND_S = 10.0
 _PREFIXES = {"remark": "farmctl: ", "warning": "farmctl: warning: "}
@@ -50,6 +50,8 @@ class Progress:
     """What `farmctl --json` prints in place of a result. A result without one is left out."""
     is_in_answer: bool = False
     """`farmctl --json` leaves it out, because an answer has it."""
+    within_s: float = 0.0
+    """How long the step that begins here may take before it is overdue, if not `STEP_S`."""
 
     @property
     def line(self) -> str:
@@ -129,7 +131,7 @@ def wait(
     is always raised. With `what`, a long wait says now and then that it waits for that; the line ends with what `why`
     returns.
     """
-    began_s = reminded_s = time.monotonic()
+    began_s = reminded_s = clock.now_s()
     while True:
         try:
             probe_result = probe()
@@ -139,12 +141,12 @@ def wait(
             raise
         except ignores:
             pass
-        if (left_s := began_s + within_s - time.monotonic()) <= 0:
+        if (left_s := began_s + within_s - clock.now_s()) <= 0:
             return False
-        if what and time.monotonic() - reminded_s >= _REMIND_S:
-            reminded_s = time.monotonic()
-            yield _reminder(what, began_s, why())
-        time.sleep(min(every_s or _POLL_S, left_s))
+        if what and clock.now_s() - reminded_s >= _REMIND_S:
+            reminded_s = clock.now_s()
+            yield replace(_reminder(what, began_s, why()), within_s=0 if left_s == inf else left_s + _REMIND_S)
+        clock.sleep(min(every_s or _POLL_S, left_s))
 
 
 def wait_until(condition: Callable[[], bool], within_s: float) -> bool:
@@ -157,14 +159,14 @@ def retry(call: Callable[[], T], within_s: float, is_passing: Callable[[FarmErro
 
     After `within_s`, the error is raised.
     """
-    until_s = time.monotonic() + within_s
+    until_s = clock.now_s() + within_s
     while True:
         try:
             return call()
         except FarmError as error:
-            if not is_passing(error) or (left_s := until_s - time.monotonic()) <= 0:
+            if not is_passing(error) or (left_s := until_s - clock.now_s()) <= 0:
                 raise
-        time.sleep(min(every_s, left_s))
+        clock.sleep(min(every_s, left_s))
 
 
 def is_restarting(error: FarmError) -> bool:
@@ -172,29 +174,10 @@ def is_restarting(error: FarmError) -> bool:
     return isinstance(error, DaemonUnreachable | TimedOut)
 
 
-def in_thread(call: Callable[[], T]) -> tuple[Thread, Future[T]]:
-    """Start `call` in a daemon thread, for which Ctrl-C does not wait. Return the thread and the future result."""
-    import threading
-    from concurrent.futures import Future
-
-    result: Future[T] = Future()
-
-    def work() -> None:
-        """Run the call, and store its result or exception in the future."""
-        try:
-            result.set_result(call())
-        except BaseException as error:
-            result.set_exception(error)
-
-    worker = threading.Thread(target=work, daemon=True)
-    worker.start()
-    return worker, result
-
-
 def slow_call(call: Callable[[], T], what: str) -> Steps[T]:
     """Return the result of `call`. While it runs, yield a reminder now and then that `what` is awaited."""
-    began_s = time.monotonic()
-    worker, result = in_thread(call)
+    began_s = clock.now_s()
+    worker, result = clock.in_thread(call)
     worker.join(_REMIND_S)
     while not result.done():
         yield _reminder(what, began_s, "")
@@ -204,5 +187,5 @@ def slow_call(call: Callable[[], T], what: str) -> Steps[T]:
 
 def _reminder(what: str, began_s: float, why: str) -> Progress:
     """Return the step that says how long the operation has waited for `what`, followed by the text `why`."""
-    waited_s = time.monotonic() - began_s
+    waited_s = clock.now_s() - began_s
     return Progress("waiting", f"waiting for {what} ({waited_s:.0f} s){why}", values={"waited_s": round(waited_s)})

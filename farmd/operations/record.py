@@ -16,10 +16,7 @@ from typing import Any, cast
 
 from farmd.base.errors import error_from
 from farmd.model.answers import StepData
-from farmd.operations.progress import Progress
-
-INTERRUPTED = "interrupted"
-"""The last step of an operation that was cancelled."""
+from farmd.operations.progress import INTERRUPTED, Progress
 
 
 def steps_file(output: Path) -> Path:
@@ -75,14 +72,14 @@ def replay(step: StepData) -> Progress:
 
 
 @dataclass(frozen=True, slots=True)
-class OperationRecord:
+class OperationLog:
     """The output and the steps that an operation has written so far."""
 
     text: str
     steps: list[StepData]
 
     @classmethod
-    def read(cls, output: Path) -> OperationRecord:
+    def read(cls, output: Path) -> OperationLog:
         """Read an operation's `output` file and its steps. The record is empty if the operation never ran."""
         steps: list[StepData] = []
         with suppress(ValueError):  # The last line is still being written, or a power cut has damaged it.
@@ -104,3 +101,6 @@ def text_in(file: Path) -> str:
         return file.read_text(encoding="utf-8", errors="replace")
     except OSError:
         return ""
+
+
+OperationRecord = OperationLog

@@ -3,13 +3,13 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Self
 
 from farmd.base.errors import FarmError, error_from
+from farmd.operations import clock
 from farmd.operations.clients import Clients
 from farmd.operations.progress import Steps, is_restarting, retry, run
 from farmd.operations.sync import FollowedJob
@@ -28,7 +28,6 @@ class StagedRelease:
         self._begin = partial(FollowedJob, cluster, action, paths, **wanted)
         self._is_new = action != "rollback"
         """The history lists a new release that fails. A rollback that fails is still to be done."""
-        self._ended = threading.Event()
         self.paths: list[str] = []
         """This and the rest are known after `prepare`."""
         self.nodes: list[str] = []
@@ -39,25 +38,20 @@ class StagedRelease:
         """A switch reloads or restarts something."""
 
     def __enter__(self) -> Self:
-        """Begin the sync job, and start a thread that keeps it alive."""
+        """Begin the sync job, and keep polling it, so that the agent does not take the operation for dead."""
         self._job = self._begin()
-        threading.Thread(target=self._keep_alive, daemon=True).start()
+        client, job = self._cluster.client(), self._job
+        self._end_polling = clock.repeat(lambda: client.sync_job(job.name, len(job.steps)), _ALIVE_S)
         return self
 
     def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
         """Abort the sync job unless it is over, and wait until all nodes have gone back. Errors are ignored."""
-        self._ended.set()
+        self._end_polling()
         if not self._job.is_over:
             with suppress(FarmError):  # Without us, the job ends by itself.
                 cause = f"{error.subject}: {error.cause}" if isinstance(error, FarmError) else "it was cancelled"
                 self._send("abort", cause=cause if self._is_new else "")
                 run(self._job.follow())
-
-    def _keep_alive(self) -> None:
-        """Poll the sync job until the block ends, so that the agent does not take the operation for dead."""
-        while not self._ended.wait(_ALIVE_S):
-            with suppress(FarmError):
-                self._cluster.client().sync_job(self._job.name, len(self._job.steps))
 
     def prepare(self) -> Steps[bool]:
         """Wait until all nodes have staged and validated the release. Return False if it changes nothing.

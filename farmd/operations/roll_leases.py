@@ -4,20 +4,21 @@
 from __future__ import annotations
 
 import secrets
-import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, TypeVar
 
-from farmd.base.errors import FarmError, NotFound, PeerError
+from farmd.base.errors import FarmError, PeerError
 from farmd.client import Answer, Client
 from farmd.diagnosis import nodes_to_ask
 from farmd.findings.catalogue.rolling import ROLL_LAPSED
 from farmd.model.answers import FarmStatus
 from farmd.model.cluster.nodes import MemberState, Role
 from farmd.model.rolling import ROLL_RENEW_S, RollData
+from farmd.operations import clock
 from farmd.operations.clients import Clients
-from farmd.operations.progress import in_thread, is_restarting, retry
+from farmd.operations.progress import is_restarting, retry
 
 T = TypeVar("T")
 
@@ -40,22 +41,20 @@ class RollLeases:
         `inherits` names a dead operation, of which only this node's lease is taken over.
         """
         self._cluster = cluster.on(None)
-        self._ended: dict[str, threading.Event] = {}
+        self._asked: list[str] = []
+        self._end_renewals: list[Callable[[], None]] = []
         self._is_inherited = bool(inherits)
         self.ident = inherits or secrets.token_hex(8)
         self.me = ""
         self.held: dict[str, RollData] = {}
         """The state of each leased node at the start."""
         self.away: list[str] = []
-        self.older: list[str] = []
-        """The nodes whose release knows no such leases."""
 
     def take(self, what: str, **subject: Any) -> None:
         """Take a lease on each node for the operation called `what`, and start threads that renew the leases.
 
         Nodes are asked in the order of their names, so that of two competing operations one gets all leases; the other
-        gets Refused. Absent nodes are listed in `away`, and nodes that are too old in `older`. `subject` is what
-        `Client.begin_roll` takes.
+        gets Refused. Absent nodes are listed in `away`. `subject` is what `Client.begin_roll` takes.
         """
         status = self._cluster.client().status()
         self.me = status.node
@@ -65,13 +64,12 @@ class RollLeases:
             try:
                 if node not in present:
                     raise NodeGone
-                self._ended[node] = threading.Event()  # Before the call, which Ctrl-C may cut short.
+                self._asked.append(node)  # Before the call, which Ctrl-C may cut short.
                 self.held[node] = self.ask(node, lambda client: client.begin_roll(self.ident, what, **subject)).data
-                threading.Thread(target=self._renew, args=(node,), daemon=True).start()
+                renew = partial(self._client(node).steer_roll, self.ident, "renew")  # The next call notices a lapse.
+                self._end_renewals.append(clock.repeat(renew, ROLL_RENEW_S))
             except NodeGone:
                 self.away.append(node)
-            except NotFound:
-                self.older.append(node)
 
     def narrow(self, what: str, paths: Sequence[str]) -> None:
         """Tell the leased nodes which shared `paths` the operation called `what` has turned out to change."""
@@ -81,9 +79,9 @@ class RollLeases:
 
     def end(self) -> None:
         """Give all nodes' leases back. The leases of nodes that do not answer lapse."""
-        for ended in self._ended.values():
-            ended.set()
-        for node in reversed(self._ended):
+        for end_renewal in self._end_renewals:
+            end_renewal()
+        for node in reversed(self._asked):
             with suppress(FarmError):
                 self._client(node).steer_roll(self.ident, "end")
 
@@ -102,7 +100,7 @@ class RollLeases:
 
         def attempt() -> Answer[T]:
             """Make the call in a thread, and raise NodeGone if the node leaves the cluster before it answers."""
-            worker, result = in_thread(lambda: call(self._client(node)))
+            worker, result = clock.in_thread(lambda: call(self._client(node)))
             while True:
                 worker.join(_DOUBT_S)
                 if result.done() and result.exception() is None:
@@ -125,12 +123,6 @@ class RollLeases:
     def _client(self, node: str) -> Client:
         """Return an API client for `node`, which may be the local node."""
         return self._cluster.on(None if node == self.me else node).client()
-
-    def _renew(self, node: str) -> None:
-        """Renew the lease on `node` periodically, until the operation ends."""
-        while not self._ended[node].wait(ROLL_RENEW_S):
-            with suppress(FarmError):  # The operation notices a lapse at its next call.
-                self._client(node).steer_roll(self.ident, "renew")
 
 
 def _present(status: FarmStatus) -> set[str]:

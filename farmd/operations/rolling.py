@@ -88,11 +88,6 @@ class Roll:
 
         return sorted(held, key=importance)
 
-    def refuse_older(self) -> None:
-        """Raise Refused if a node runs a version of farmd that is too old for rolling operations."""
-        if self.leases.older:
-            raise rolling.ROLL_PEER_TOO_OLD.error(nodes=self.leases.older, what=self.what)
-
     def for_each_node(self, nodes: Sequence[str], take_turn: Callable[[str], Steps[None]]) -> Steps[list[str]]:
         """Run `take_turn` for each of `nodes` in order, and return the nodes that have finished.
 

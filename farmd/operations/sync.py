@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import shlex
-import time
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from math import inf
@@ -15,6 +14,7 @@ from farmd.base.errors import error_from
 from farmd.base.phrases import counted, in_bytes, listed
 from farmd.findings.catalogue.sync import SYNC_AGENT_STARTING
 from farmd.model.sync import SyncStep
+from farmd.operations import clock
 from farmd.operations.clients import Clients
 from farmd.operations.progress import Progress, Steps, is_restarting, retry
 
@@ -52,12 +52,12 @@ class FollowedJob:
         Raises the job's failure.
         """
         copied_s: dict[str, float] = {}
-        began_s = time.monotonic()
+        began_s = clock.now_s()
         reported_s = began_s
         while True:
             ask = partial(self._client.sync_job, self.name, len(self.steps))
             job = retry(ask, _RESTART_S, is_restarting, _AGAIN_S).data
-            heard_s = time.monotonic()
+            heard_s = clock.now_s()
             for step in job["steps"]:
                 self.steps.append(step)
                 if is_awaited(step):

@@ -6,6 +6,7 @@ from __future__ import annotations
 import base64
 import hashlib
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -32,8 +33,9 @@ from farmd.findings.catalogue.usage import PACKAGE_UNREADABLE, SEVERAL_PACKAGES
 from farmd.install import package
 from farmd.install.layout import Kind
 from farmd.model.cluster.nodes import SILENT
-from farmd.operations.clients import Clients
+from farmd.model.operations import UpgradeOrder
 from farmd.operations.progress import Progress, Steps, done, retry, wait
+from farmd.operations.runner import OperationKind, Run
 
 _PIECE = 512 << 10
 _STEP_S = 600.0
@@ -47,18 +49,32 @@ _DONE, _FAILURES = "done", ("went back", "failed")
 """The codes with which `farmd/install/scripts/upgrade-server` ends. Its state is `CODE` or `CODE: reason`."""
 
 
-def upgrade_all(cluster: Clients, files: Sequence[Path], *, force: bool = False) -> Steps[None]:
-    """Upgrade the nodes one at a time, each with the package in `files` that fits it, unless it has that version.
+@dataclass(slots=True)
+class UpgradeState:
+    """How far an upgrade is. The nodes know their own versions, so one flag is enough."""
 
-    Refuses an unhealthy cluster unless `force` is set. Nodes that are away are skipped, and the local node comes last.
-    The first failure raises FarmError.
+    has_changed_a_node: bool = False
+
+
+def upgrade_all(run: Run[UpgradeOrder, UpgradeState]) -> Steps[None]:
+    """Upgrade the nodes one at a time, each with the order's package that fits it, unless it has that version.
+
+    Refuses an unhealthy cluster unless the order has `force`. Nodes that are away are skipped, and the local node comes
+    last. The first failure raises FarmError.
     """
-    offered = _read_packages(files)
-    status = cluster.client().status().data
-    health = diagnose(status, cluster.client().other_statuses(status))
-    if not (health.is_healthy or force):
-        raise UPGRADE_UNHEALTHY.error(cause=health.text)
-    members = sorted(status["members"], key=lambda member: member["self"])  # This server is the last one.
+    cluster, offered = run.cluster, _read_packages([Path(file) for file in run.order.files])
+
+    def why_unhealthy() -> str:
+        """Fetch all nodes' statuses, and return why the cluster is not healthy, or ""."""
+        status = cluster.client().status().data
+        health = diagnose(status, cluster.client().other_statuses(status))
+        return "" if health.is_healthy else health.text
+
+    if run.record.cut_offs:  # This node has just booted.
+        yield from wait(lambda: not why_unhealthy(), _RENEWAL_S, what="a healthy cluster", every_s=_POLL_S)
+    if not run.order.force and (cause := why_unhealthy()):
+        raise UPGRADE_UNHEALTHY.error(cause=cause)
+    members = sorted(run.members().values(), key=lambda member: member["self"])  # This server is the last one.
     away = [member["name"] for member in members if member["state"] in SILENT]
     clients = {
         member["name"]: cluster.on(None if member["self"] else member["name"]).patient(_ANSWER_S).client()
@@ -69,11 +85,16 @@ def upgrade_all(cluster: Clients, files: Sequence[Path], *, force: bool = False)
     fitting = {name: _fitting_package(offered, name, _state_of(client)) for name, client in clients.items()}
     for name in away:
         yield Progress("away", f"{name} is away and keeps its version: run this again when it is back", name)
-    for name, client in clients.items():
+    for number, (name, client) in enumerate(clients.items()):
+        run.state.has_changed_a_node |= number > 0
+        run.save()
         yield from _upgrade_node(client, name, fitting[name], offered[fitting[name]])
     if not away:
         yield from _renew_mirrors(clients)
     yield done(f"all nodes {f'but {listed(away)} ' if away else ''}run the new version")
+
+
+KIND = OperationKind(UpgradeOrder, UpgradeState, upgrade_all, what=lambda _: "upgrade", command="upgrade")
 
 
 def _renew_mirrors(clients: Mapping[str, Client]) -> Steps[None]:
@@ -175,7 +196,7 @@ def _follow(client: Client, name: str) -> Steps[str]:
         if not (yield from wait(has_moved_on, _STEP_S, every_s=_POLL_S, ignores=_AWAY)):
             raise UPGRADE_TIMED_OUT.error(node=name, within_s=_STEP_S)
         code = state.partition(":")[0]
-        yield Progress("install", f"{name}: {state}", name, {"state": code})
+        yield Progress("install", f"{name}: {state}", name, {"state": code}, within_s=_STEP_S)
         if code in _FAILURES:
             raise NODE_UPGRADE_FAILED.error(node=name, state=state)
     return version

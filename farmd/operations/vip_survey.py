@@ -19,7 +19,8 @@ from farmd.config.module.values import ModuleConfig
 from farmd.model.network.rules import Protocol
 from farmd.model.network.survey import CLIENT_PORTS, MOST_SERVICES, VipService, VipSurveyData
 from farmd.operations.clients import Clients
-from farmd.operations.progress import Progress, Steps, in_thread, slow_call, wait
+from farmd.operations.clock import in_thread
+from farmd.operations.progress import Progress, Steps, slow_call, wait
 
 _WEB = ((80, Protocol.TCP), (443, Protocol.TCP))
 """Tried even without a socket: NAT may lead them to a container."""

@@ -18,7 +18,7 @@ from farmd.model.rolling import ReleaseOrder
 from farmd.operations import deploy as operation
 from farmd.operations.clients import Clients
 from farmd.operations.progress import run
-from farmd.operations.record import OperationRecord
+from farmd.operations.record import OperationLog
 from tests.support.lab.sync import NODES, codes, farmctl, home, must
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
@@ -234,8 +234,8 @@ def farmd_runs_the_restart_as_for_the_console(farm, _):
     with nobody_fails(farm):
         must(farm, "node1", "module", "restart", "web", "--node", "all", "--no-wait")
         output = home(farm, "node1") / "state/restart.txt"
-        farm.wait("it has ended", lambda: OperationRecord.read(output).end is not None, seconds=90)
-    assert OperationRecord.read(output).end["outcome"] == "done"
+        farm.wait("it has ended", lambda: OperationLog.read(output).end is not None, seconds=90)
+    assert OperationLog.read(output).end["outcome"] == "done"
 
 
 def a_node_is_cut_off_in_its_turn(farm, build):

@@ -9,6 +9,7 @@ import typer
 
 from farmd.cli.cluster.configuration import AloneOption
 from farmd.cli.cluster.init import invitation_text
+from farmd.cli.operation import AbortOption, AttachOption, ResumeOption, steered
 from farmd.cli.options import NodeArgument
 from farmd.cli.session import Session, verb
 from farmd.operations import change
@@ -21,7 +22,15 @@ ForceKeysOption = Annotated[
 
 
 @verb()
-def remove(session: Session, node: NodeArgument, force: ForceKeysOption = False, alone: AloneOption = False) -> None:
+def remove(
+    session: Session,
+    node: NodeArgument,
+    force: ForceKeysOption = False,
+    alone: AloneOption = False,
+    attach: AttachOption = False,
+    resume: ResumeOption = False,
+    abort: AbortOption = False,
+) -> None:
     """Take NODE out of the cluster for good.
 
     NODE may be off, or stolen. If NODE runs, its connections first get a minute to end. Then the cluster gets new keys,
@@ -30,7 +39,8 @@ def remove(session: Session, node: NodeArgument, force: ForceKeysOption = False,
     If two nodes are left, give them a tiebreaker (`farmctl cluster tiebreaker`). Without one, when a node fails,
     the other node goes on only if it reaches a gateway, and no database fails over by itself.
     """
-    session.follow(remove_member(session, node, force=force, alone=alone))
+    if not steered(session, "remove", attach, resume, abort):  # The console begins it as an operation.
+        session.follow(remove_member(session, node, force=force, alone=alone))
 
 
 @verb()

@@ -8,34 +8,43 @@ from typing import Annotated
 
 import typer
 
+from farmd.cli.operation import AbortOption, AttachOption, ResumeOption, steered
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue import kinds_by_code
-from farmd.operations.upgrade import upgrade_all
+from farmd.model.operations import UpgradeOrder
+from farmd.operations import follower
 
 
 @verb()
 def upgrade(
     session: Session,
     packages: Annotated[
-        list[Path],
+        list[Path] | None,
         typer.Argument(
             metavar="FILE...",
             readable=False,
             help="farmd's .deb or .rpm; one for each kind of node",
         ),
-    ],
+    ] = None,
     force: Annotated[
         bool, typer.Option("--force", help="Even if something is not healthy; nodes that are away keep their version")
     ] = False,
+    attach: AttachOption = False,
+    resume: ResumeOption = False,
+    abort: AbortOption = False,
 ) -> None:
     """Install another version of farmd, node after node.
 
     farmctl checks each node before it upgrades the next node. If a node has a new problem after its upgrade,
-    that node goes back to the old version by itself, and the upgrade ends there. If this command is interrupted, run
-    it again: it skips the nodes that have the new version.
+    that node goes back to the old version by itself, and the upgrade ends there. If farmctl is killed, the upgrade
+    goes on. A second run skips the nodes that have the new version.
 
     Each module of mode mirror is switched over once, so that its mirror runs the new version; a paused module is not.
     No other client notices.
     """
     kinds_by_code()  # An error needs the catalogue, and the upgrade replaces its files under this process.
-    session.follow(upgrade_all(session, packages, force=force))
+    if steered(session, "upgrade", attach, resume, abort, has_order=bool(packages), changes={"force": force}):
+        return
+    if not packages:
+        raise typer.BadParameter("name farmd's .deb or .rpm", param_hint="FILE...")
+    session.follow(follower.start(session, "upgrade", UpgradeOrder([str(file.absolute()) for file in packages], force)))

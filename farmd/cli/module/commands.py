@@ -10,6 +10,7 @@ import typer
 
 from farmd.base.errors import FarmError, NotFound
 from farmd.base.phrases import state_word
+from farmd.cli.operation import AbortOption, AttachOption, ResumeOption, steered
 from farmd.cli.options import (
     AcceptOption,
     CheckTimeoutOption,
@@ -29,12 +30,11 @@ from farmd.findings.catalogue.operations import MODULE_TIMED_OUT, MODULE_TIMED_O
 from farmd.findings.catalogue.usage import BAD_STATE
 from farmd.findings.finding import reworded
 from farmd.model.answers import ModuleData
-from farmd.model.rolling import DRAIN_S, START_S
+from farmd.model.rolling import DRAIN_S, START_S, ModuleRollOrder
+from farmd.operations import follower
 from farmd.operations.module_change import require_started
 from farmd.operations.module_condition import condition, start_failure
-from farmd.operations.module_roll import restart_in_turn, run_in_turn
 from farmd.operations.progress import wait_until
-from farmd.operations.rolling import RollPace
 from farmd.operations.switchover import await_arrival, await_follower, primary_of
 
 _PROMOTION_S = 60.0
@@ -80,16 +80,21 @@ def restart(
     within: WithinOption = DRAIN_S,
     force: LastNodeOption = False,
     full: Annotated[bool, typer.Option("--full", help="Before the start, wait for all that the module needs")] = False,
+    attach: AttachOption = False,
+    resume: ResumeOption = False,
+    abort: AbortOption = False,
 ) -> None:
     """Stop and start a module's application on this node. In mode farm new clients go to other nodes first.
 
     With --node all it goes node by node, and stops at the first failure. --wait is then for each node.
     """
-    order, pace = "stopstart" if full else "restart", RollPace(wait, within, force)
+    if steered(session, "restart", attach, resume, abort):
+        return
     if session.node != ALL:
-        _send_module_command(session, module, order, "Ready", wait)
+        _send_module_command(session, module, "stopstart" if full else "restart", "Ready", wait)
     elif wait:
-        session.follow(restart_in_turn(session, module, pace, order))
+        order = ModuleRollOrder(module, stopstart=full, within_seconds=within, check_timeout_seconds=wait, force=force)
+        session.follow(follower.start(session.on(None), "restart", order))
     else:
         session.print_answer(
             session.on(None).client().restart_in_turn(module, stopstart=full, force=force, within_seconds=within)
@@ -100,20 +105,29 @@ def restart(
 def roll(
     session: Session,
     module: ModuleArgument,
-    script: Annotated[str, typer.Argument(metavar="SCRIPT", help="The name of a file in the module's bin")],
+    script: Annotated[str, typer.Argument(metavar="SCRIPT", help="The name of a file in the module's bin")] = "",
     arguments: Annotated[list[str] | None, typer.Argument(metavar="[ARGUMENT]...", help="For the script")] = None,
     restarts: Annotated[bool, typer.Option("--restart", help="Restart the module after the script")] = False,
     within: WithinOption = DRAIN_S,
     check_timeout: CheckTimeoutOption = START_S,
     force: LastNodeOption = False,
+    attach: AttachOption = False,
+    resume: ResumeOption = False,
+    abort: AbortOption = False,
 ) -> None:
     """Run one of a module's scripts node by node, as for an update.
 
     Each node gives its clients to the others first, and gets them back when its checks pass. The first failure stops
     the command. Nothing is undone.
     """
-    pace = RollPace(check_timeout, within, force)
-    session.follow(run_in_turn(session, module, script, arguments or (), pace, restarts=restarts))
+    if steered(session, "roll", attach, resume, abort, has_order=bool(script)):
+        return
+    if not script:
+        raise typer.BadParameter("name a file in the module's bin", param_hint="SCRIPT")
+    order = ModuleRollOrder(
+        module, script, arguments, restarts, within_seconds=within, check_timeout_seconds=check_timeout, force=force
+    )
+    session.follow(follower.start(session, "roll", order))
 
 
 @verb(any_node=True)

@@ -17,7 +17,7 @@ from farmd.client import Client
 from farmd.console.seen import Seen
 from farmd.console.views.events import EventLine, latest
 from farmd.model.answers import BusyClientData, EventData
-from farmd.operations.progress import in_thread
+from farmd.operations.clock import in_thread
 from farmd.traffic.history import STEPS_S, ClusterHistory
 
 GRAPH_POINTS = 60

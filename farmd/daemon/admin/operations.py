@@ -1,90 +1,442 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs slow commands for the console: the removal of a node, a rolling restart, and `farmctl doctor`."""
+"""farmd's part in planned operations: the lock, the copies of the records, and the process that runs the steps.
+
+`farmd.operations.book` has the rules, and `farmd.operations.runner` is the other end.
+"""
 
 from __future__ import annotations
 
-import re
-from collections.abc import Mapping
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from contextlib import AbstractAsyncContextManager, suppress
+from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from typing import Any
 
+from starlette.requests import Request
+
+from farmd.base.errors import FarmError, PeerError, Refused, TimedOut, writing
+from farmd.base.net.codec import from_json, to_json
+from farmd.compat.operations import former_deployments
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.admin.deployments import DeploymentRoutes, start_operation
-from farmd.daemon.runtime.controller import Controller
-from farmd.daemon.runtime.routes import ApiRoute, NoBody
-from farmd.findings.catalogue.admin import CANNOT_REMOVE_ITSELF, NO_SUCH_OPERATION
-from farmd.findings.catalogue.api import NO_SUCH_MEMBER, WITHIN_OUT_OF_RANGE
-from farmd.findings.catalogue.module_commands import NO_SUCH_MODULE
-from farmd.host.launch import Launcher
-from farmd.model.answers import Operation
-from farmd.model.rolling import DRAIN_S
-from farmd.model.runtime.callers import AccessRole
-from farmd.operations.record import OperationRecord
+from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
+from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.daemon.runtime.routes import ApiRoute, Query
+from farmd.daemon.runtime.state_file import StateFile
+from farmd.findings.catalogue import runner
+from farmd.findings.catalogue.api import ROLE_TOO_LOW
+from farmd.findings.finding import Finding
+from farmd.host.launch import LastingProcess, Launcher
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.operations import OperationProgress, OperationRecord
+from farmd.model.runtime.callers import AccessRole, Caller
+from farmd.operations import book
+from farmd.operations.kinds import load_kind
+from farmd.operations.record import OperationLog, cancel_file, is_operation_running, steps_file
 
-_REMOVAL, _CHECKUP = "removal", "checkup"
-_RESTART = "restart"
+_PROCESS = LastingProcess("farm-operation", "farmd.operations", ())
+_LATEST_LOGS = {"upgrade": "upgrade/progress", "remove": "removal.txt", "restart": "restart.txt"}
+"""Links in the state folder to a kind's latest log. The console reads them, also that of an older release."""
+_RUNNING_S, _STOPPED_S = 2.0, 30.0
+"""Seconds between two comparisons of the copies, while an operation runs or has stopped."""
+_ANSWER_S, _STEER_S, _EXIT_S = 3.0, 25.0, 10.0
+_WAIT_S, _POLL_S = 1.0, 0.1
 
 
-class OperationRoutes(Controller):
-    """The API routes that start slow operations and show their progress.
+@dataclass(frozen=True, slots=True)
+class RecordBody:
+    """A copy of an operation's record. With `takes_lock`, its run is about to begin."""
 
-    Each operation is a separate process, because farmd may restart meanwhile.
-    """
+    MOST_BYTES = 1 << 20
+    record: dict[str, Any]
+    takes_lock: bool = False
 
-    def __init__(self, config: FarmConfig, launcher: Launcher) -> None:
-        super().__init__()
-        self.name = "errands"
+
+class Operations(Controller):
+    """Begins, watches and steers the cluster's planned operations."""
+
+    name = "operations"
+
+    def __init__(
+        self,
+        config: FarmConfig,
+        launcher: Launcher,
+        nodes: ClusterNodes,
+        heard: Callable[[], Awaitable[Collection[NodeId]]],
+        between_changes: Callable[[], AbstractAsyncContextManager[None]],
+        emit: EmitEvent,
+    ) -> None:
+        """Read this node's records. `heard` returns the nodes whose heartbeats arrive.
+
+        `between_changes` excludes changes of settings for a block, and raises Refused if one is being made.
+        """
+        super().__init__(emit)
+        kind, control = "OperationProgress", AccessRole.CONTROL
         self.routes = (
-            ApiRoute("/v1/errands/{errand}", "Errand", self._show),
-            ApiRoute("/v1/checkup", "Operation", self._examine, "POST", AccessRole.CONTROL),
-            ApiRoute("/v1/members/{member}/remove", "Operation", self._remove, "POST"),
-            ApiRoute("/v1/restarts/{module}", "Operation", self._restart, "POST", AccessRole.CONTROL),
-            *DeploymentRoutes(config, launcher).routes,
+            ApiRoute("/v1/operations", kind, self._begin, "POST", control),
+            ApiRoute("/v1/operations/{operation}", kind, self._show, "GET", control),
+            ApiRoute("/v1/operations/{operation}", kind, self._take_copy, "PUT", is_command=False),
+            ApiRoute("/v1/operations/{operation}/save", kind, self._save, "POST", is_command=False),
+            ApiRoute("/v1/operations/{operation}/{verb}", kind, self._steer, "POST", control),
         )
         self._config = config
+        self._me = config.me.name
         self._launcher = launcher
+        self._nodes = nodes
+        self._heard = heard
+        self._between_changes = between_changes
+        self._folder = config.state_dir / "operations"
+        self._file = StateFile.of_type(list[OperationRecord], self._folder / "records.json", [])
+        self._stored = self._file.read()
+        self.book = book.OperationBook(self._stored or former_deployments(config.state_dir, self._me))
+        self._lost: set[str] = set()
+        """The running operations that did not hold the lock when their leader was last asked."""
+        self._starting = asyncio.Lock()
 
-    async def _show(self, errand: str) -> Mapping[str, Any]:
-        """Return the output and the steps so far of this node's last removal, checkup or restart."""
-        if errand not in (_REMOVAL, _CHECKUP, _RESTART):
-            raise NO_SUCH_OPERATION.error(name=errand, removal=_REMOVAL, checkup=_CHECKUP, restart=_RESTART)
-        record = OperationRecord.read(self._output_file(errand))
-        return {"text": record.text, "steps": record.steps}
+    async def step(self) -> StepResult:
+        """Compare the open operations with the other nodes' copies, and start one again whose process has vanished."""
+        for record in self.book.open:
+            if record.leader != self._me:
+                await self._refresh(record)
+                continue
+            answers = await self._spread(record)
+            async with self._starting:
+                record = self._find(record.ident)
+                if record.is_running and record.leader == self._me and not await self._is_running(record):
+                    await self._after_cut_off(record.ident, has_majority=2 * answers > len(self._nodes.others) - 1)
+        if not (records := self.book.open):
+            return StepResult()
+        again_s = _RUNNING_S if any(record.is_running for record in records) else _STOPPED_S
+        return StepResult(self._findings(), again_s=again_s)
 
-    async def _examine(self, body: NoBody) -> Operation:
-        """Start `farmctl doctor` on this node in the background."""
-        words = ["doctor", "--config", str(self._config.path)]
-        await self._launcher.detach(f"farm-{_CHECKUP}", "farmd.cli", words, self._output_file(_CHECKUP))
-        return Operation(accepted=True, text=f"{self._config.me.name} is being examined")
+    async def show(self) -> ControllerStatus:
+        """Report each operation that runs or has stopped. Orders and states stay out: they are for administrators."""
+        names = ("ident", "kind", "what", "by", "leader", "phase", "step", "node")
+        data = [{name: str(getattr(record, name)) for name in names} for record in self.book.open]
+        return ControllerStatus(data, self._findings())
 
-    async def _remove(self, member: str, *, force: bool = False, alone: bool = False) -> Operation:
-        """Start `farmctl node remove` for a node in the background."""
-        if not re.fullmatch(r"\w[\w.-]{0,63}", member):  # The name goes into a command line.
-            raise NO_SUCH_MEMBER.error(name=member)
-        if member == self._config.me.name:
-            raise CANNOT_REMOVE_ITSELF.error(node=member)
-        options = ["--force"] * force + ["--alone"] * alone
-        words = ["remove", *options, "--", member]
-        await start_operation(
-            self._launcher, f"farm-{_REMOVAL}", self._config.api_socket, self._output_file(_REMOVAL), words
+    def _findings(self) -> list[Finding]:
+        """Return the findings about the open operations."""
+        findings = []
+        for record in self.book.open:
+            findings += book.findings_about(record, time.time(), has_lock=self._has_lock(record))
+        return findings
+
+    # -- for other controllers --------------------------------------------------------------------------------------
+
+    async def begin(self, kind_name: str, order: object, by: str) -> OperationRecord:
+        """Begin an operation of the kind `kind_name` with the dataclass `order` on this node, for the account `by`.
+
+        Raises FarmError if the order is bad, or another operation has the lock. The caller checks the role.
+        """
+        kind, order_data = load_kind(kind_name), to_json(order)
+        await asyncio.to_thread(kind.check, order)
+        names = {"what": kind.what(order), "command": kind.command.format(**order_data), "by": by}
+        async with self._starting:
+            record = self.book.new_record(time.time(), kind=kind_name, leader=self._me, order=order_data, **names)
+            return await self._start(record)
+
+    async def steer(
+        self, name: str, verb: str, caller: Caller, changes: Mapping[str, Any] | None = None
+    ) -> OperationRecord:
+        """`resume`, `cancel` or `abort` the operation with the ident or kind `name`, and return its record.
+
+        Its leader does that. If the leader is away, this node takes over, but it resumes nothing that holds the lock.
+        A resumed operation gets `changes` in place of those fields of its order.
+        """
+        record = await self._refresh(self._find(name))
+        if record.is_open and record.leader != self._me and self._config.member(record.leader):
+            with suppress(PeerError, TimedOut):
+                path, body = f"/v1/operations/{record.ident}/{verb}", {"changes": dict(changes or {})}
+                answer = await self._nodes.call(record.leader, "POST", path, body, within_s=_STEER_S, caller=caller)
+                return await self._keep(from_json(OperationRecord, answer.data["record"]))
+        async with self._starting:
+            record = self._find(record.ident)
+            if record not in self.book.open or (verb == "resume" and self._has_lock(record)):
+                return record
+            if record.is_running and record.leader == self._me:
+                return await self._interrupt(record, verb)
+            if verb == "cancel":
+                if record.is_running:
+                    raise book.error_about(record, runner.OPERATION_DIED)
+                return record
+            order = to_json(_read_order(record.kind, record.order | dict(changes or {})))
+            is_undone = not load_kind(record.kind).goes_on
+            request = "abort" if verb == "abort" else ""
+            following = book.next_run(record, self._me, time.time(), order=order, request=request)
+            return await self._start(replace(following, cut_offs=int(is_undone)))
+
+    async def progress(self, name: str, run: int = 0, after: int = 0) -> OperationProgress:
+        """Return the record of the operation with the ident or kind `name`, and on its leader the logged steps.
+
+        If `run` is the record's, the first `after` steps are left out. The leader waits up to a second for a step.
+        """
+        until_s = time.monotonic() + _WAIT_S
+        while (record := self._find(name)).leader == self._me:
+            log = await asyncio.to_thread(OperationLog.read, self._log(record))
+            if (
+                (steps := log.steps[after if run == record.run else 0 :])
+                or time.monotonic() > until_s
+                or run != record.run
+            ):
+                return OperationProgress(record=to_json(record), holds_lock=self._has_lock(record), steps=steps)
+            await asyncio.sleep(_POLL_S)
+        return self._answer(record)
+
+    async def refuse_change(self, operation: str) -> None:
+        """Raise Refused if a running operation other than the one called `operation` forbids a change of settings.
+
+        One whose leader is away forbids nothing, not even during a planned reboot: the change may be its removal.
+        """
+        for holder in await self._holders():
+            if holder.ident != operation and not holder.awaits_reboot:
+                raise book.error_about(holder, runner.OPERATION_RUNS)
+
+    # -- the lock and the copies ------------------------------------------------------------------------------------
+
+    def _find(self, name: str) -> OperationRecord:
+        """Return the record with the ident or kind `name`. Raises NotFound."""
+        if (record := self.book.find(name)) is None:
+            raise runner.for_kind(name, runner.NO_OPERATION).error(name=name, me=self._me)
+        return record
+
+    def _has_lock(self, record: OperationRecord) -> bool:
+        """Return whether the operation `record` held the lock when its leader was last asked."""
+        return record.is_running and (record.leader == self._me or record.ident not in self._lost)
+
+    async def _holders(self) -> list[OperationRecord]:
+        """Ask the leaders of the running operations, and return the records of those that hold the lock."""
+        records = [await self._refresh(record) for record in self.book.open if record.is_running]
+        return [record for record in records if self._has_lock(record)]
+
+    async def _refresh(self, record: OperationRecord) -> OperationRecord:
+        """Compare `record` with its leader's copy, or else with all others. Note if it is lost; return the newest."""
+        if not record.is_open or record.leader == self._me:
+            return record
+        leader = self._config.member(record.leader)
+        is_present = record.leader in await self._present_nodes()
+        answers = is_present and await self._exchange(record.leader, record)
+        if not answers:
+            await self._spread(record, but=record.leader)
+        is_heard = leader is not None and leader.id in await self._heard()
+        newest = self.book.find(record.ident) or record
+        is_taken_over = newest.leader != record.leader
+        if is_taken_over or book.holds_lock(newest, time.time(), answers=answers, is_heard=is_heard):
+            self._lost.discard(record.ident)
+        else:
+            self._lost.add(record.ident)
+        return newest
+
+    async def _present_nodes(self) -> list[str]:
+        """Return the other nodes whose heartbeats arrive; all of them if none do, as when this node has left."""
+        heard = set(await self._heard()) - {self._config.me.id}
+        others = [member for member in self._config.members if member != self._config.me]
+        return [member.name for member in others if member.id in heard or not heard]
+
+    async def _spread(self, record: OperationRecord, but: str = "") -> int:
+        """Compare `record` with the copy of each present node except `but`, and return how many have answered."""
+        nodes = [node for node in await self._present_nodes() if node != but]
+        return sum(await asyncio.gather(*(self._exchange(node, record) for node in nodes)))
+
+    async def _exchange(self, node: str, record: OperationRecord, *, takes_lock: bool = False) -> bool:
+        """Send `record` to `node`, keep that node's copy if it is newer, and return whether the node has answered.
+
+        A node of an older release counts as silent. With `takes_lock`, raises Refused if the node refuses its lock.
+        """
+        body = to_json(RecordBody(to_json(record), takes_lock))
+        within_s = _STEER_S if takes_lock else _ANSWER_S
+        try:
+            answer = await self._nodes.call(node, "PUT", f"/v1/operations/{record.ident}", body, within_s=within_s)
+        except FarmError as error:
+            if takes_lock and isinstance(error, Refused):
+                raise
+            return False
+        await self._keep(from_json(OperationRecord, answer.data["record"]))
+        return True
+
+    async def _lock_here(self, record: OperationRecord) -> None:
+        """Give this node's lock to the run of `record`. Raises Refused if an operation or a change has it."""
+        await self._holders()
+        async with self._between_changes():
+            self.book.lock(record, filter(self._has_lock, self.book.records), time.time())
+        self._lost.discard(record.ident)
+        await self._store()
+
+    async def _keep(self, record: OperationRecord) -> OperationRecord:
+        """Keep another node's copy `record` if it is newer, and return the copy that counts.
+
+        If it ends a run of this node, as after a broken link, that run's process is interrupted.
+        """
+        known, newest = self.book.find(record.ident), self.book.merge(record)
+        if known is not None and known.is_running and known.leader == self._me and newest.run > known.run:
+            with suppress(OSError):
+                await asyncio.to_thread(cancel_file(self._log(known)).touch)
+        await self._store()
+        return newest
+
+    async def _store(self) -> None:
+        """Write the book to the disk if it has changed, and take a step soon. A full disk ends no operation."""
+        if (records := self.book.records) != self._stored:
+            self._stored = records
+            with suppress(OSError):
+                await asyncio.to_thread(self._folder.mkdir, 0o700, exist_ok=True)
+                await self._file.write(self.book.records)
+            self.wake()
+
+    # -- the process ------------------------------------------------------------------------------------------------
+
+    async def _start(self, record: OperationRecord) -> OperationRecord:
+        """Take the lock of all present nodes for the run of `record`, and start its process. Raises FarmError.
+
+        The nodes are asked in the order of their names, so that of two operations one gets all locks.
+        """
+        for holder in await self._holders():
+            if holder.ident != record.ident:
+                raise book.error_about(holder, runner.OPERATION_RUNS)
+        try:
+            for node in sorted([self._me, *await self._present_nodes()]):
+                await (self._lock_here(record) if node == self._me else self._exchange(node, record, takes_lock=True))
+            await self._launch(record)
+        except FarmError as error:
+            if (known := self.book.find(record.ident)) is not None and known.rank == record.rank:
+                await self._spread(await self._keep(book.ended(record, error.cause, time.time())))
+            raise
+        return record
+
+    async def _launch(self, record: OperationRecord) -> None:
+        """Start the process for the run of `record`, once the last one has exited. Raises FarmError."""
+        until_s = time.monotonic() + _EXIT_S
+        while await self._launcher.runs(_PROCESS) and time.monotonic() < until_s:  # noqa: ASYNC110 - another process
+            await asyncio.sleep(_POLL_S)
+        log = await asyncio.to_thread(self._create_log, record)
+        words = ["--socket", str(self._config.api_socket), "--log", str(log), record.ident, str(record.run)]
+        await self._launcher.detach(_PROCESS.unit, _PROCESS.module, words, log)
+
+    async def _after_cut_off(self, ident: str, *, has_majority: bool) -> None:
+        """Go on with, undo or end this node's operation `ident`, whose process has vanished.
+
+        Nothing starts before the step's deadline unless this node `has_majority`: another may have taken over.
+        """
+        end = (await asyncio.to_thread(OperationLog.read, self._log(self._find(ident)))).end
+        if not (record := self._find(ident)).is_running:  # It has just ended.
+            return
+        following = book.after_cut_off(record, time.time(), goes_on=load_kind(record.kind).goes_on)
+        if end is not None:
+            following = book.ended(record, "" if end["outcome"] == "done" else "see its log", time.time())
+        if not following.is_running:
+            await self._spread(await self._keep(following))
+        elif (has_majority or time.time() > record.deadline_s) and not await self._launcher.is_shutting_down():
+            await self._start(following)
+
+    async def _interrupt(self, record: OperationRecord, verb: str) -> OperationRecord:
+        """Ask this node's process of `record` to `cancel` or `abort`, and return the new record.
+
+        A second abort kills the process, and the next one undoes the operation.
+        """
+        if verb == record.request == "abort":
+            await self._launcher.end(_PROCESS)
+        record = self.book.request(record, verb)
+        await self._store()
+        if verb == "abort" or not load_kind(record.kind).is_gentle:
+            with writing(self._folder, "Make room there"):
+                await asyncio.to_thread(cancel_file(self._log(record)).touch)
+        return record
+
+    async def _is_running(self, record: OperationRecord) -> bool:
+        """Return whether a process on this node runs the operation `record`."""
+        return await asyncio.to_thread(is_operation_running, self._log(record)) or await self._launcher.runs(_PROCESS)
+
+    def _log(self, record: OperationRecord) -> Path:
+        """Return the output file of the run of `record`. Run 0 is a deployment by an earlier release."""
+        former = self._config.state_dir / "deployments" / f"{record.ident}.txt"
+        return self._folder / f"{record.ident}-{record.run}.txt" if record.run else former
+
+    def _create_log(self, record: OperationRecord) -> Path:
+        """Create and return the output file of the run of `record`, and delete those of forgotten operations."""
+        log = self._log(record)
+        with writing(self._folder, "Make room there"):
+            for file in self._folder.glob("[0-9]*-*.*"):
+                if self.book.find(file.name.partition("-")[0]) is None:
+                    file.unlink()
+            log.touch()
+            if record.kind in _LATEST_LOGS:
+                link = self._config.state_dir / _LATEST_LOGS[record.kind]
+                link.parent.mkdir(0o700, exist_ok=True)
+                for name, target in ((link, log), (steps_file(link), steps_file(log))):
+                    name.unlink(missing_ok=True)
+                    name.symlink_to(target)
+        return log
+
+    # -- the API ----------------------------------------------------------------------------------------------------
+
+    def _answer(self, record: OperationRecord) -> OperationProgress:
+        """Return the API's answer that has `record`, and no steps."""
+        return OperationProgress(record=to_json(record), holds_lock=self._has_lock(record), steps=[])
+
+    async def _begin(self, request: Request, *, kind: str, order: dict[str, Any]) -> OperationProgress:
+        """Begin an operation on this node. It goes on without the caller."""
+        _require_role(request, kind)
+        record = await self.begin(kind, _read_order(kind, order), request.state.caller.account)
+        return self._answer(record)
+
+    async def _show(self, request: Request, operation: str) -> OperationProgress:
+        """Return the record of an operation, or of a kind's latest. Its leader adds `run`'s steps after `after`."""
+        query = Query(request, {"run", "after"})
+        _require_role(request, self._find(operation).kind)
+        return await self.progress(operation, query.number("run", int, 0), query.number("after", int, 0, low=0))
+
+    async def _steer(
+        self, request: Request, operation: str, verb: str, *, changes: dict[str, Any] | None = None
+    ) -> OperationProgress:
+        """Resume, cancel or abort an operation, or the latest of a kind."""
+        if verb not in ("resume", "cancel", "abort"):
+            raise runner.BAD_OPERATION.error(cause=f"{verb!r} is none of resume, cancel and abort")
+        _require_role(request, self._find(operation).kind)
+        return self._answer(await self.steer(operation, verb, request.state.caller, changes))
+
+    async def _take_copy(self, body: RecordBody) -> OperationProgress:
+        """Keep another node's copy of a record if it is newer, or give its run this node's lock."""
+        record = _read_record(body.record)
+        if body.takes_lock:
+            await self._lock_here(record)
+        return self._answer(await self._keep(record))
+
+    async def _save(self, body: RecordBody) -> OperationProgress:
+        """Keep the record from an operation's process. The other nodes have a new state or an end before the answer."""
+        given = _read_record(body.record)
+        before, record = self._find(given.ident), self.book.save(given)
+        await self._store()
+        if (record.state, record.phase, record.awaits_reboot) != (before.state, before.phase, before.awaits_reboot):
+            await self._spread(record)
+        return self._answer(record)
+
+
+def _require_role(request: Request, kind: str) -> None:
+    """Raise NotPermitted unless the caller of `request` has the role that operations of `kind` need."""
+    caller, role = request.state.caller, load_kind(kind).role
+    if not caller.role.may(role):
+        raise ROLE_TOO_LOW.error(
+            method=request.method, path=request.url.path, caller=caller.name, remedy=f"It needs the role {role}"
         )
-        return Operation(accepted=True, text=f"{member} is being removed")
 
-    async def _restart(
-        self, module: str, *, stopstart: bool = False, force: bool = False, within_seconds: int = DRAIN_S
-    ) -> Operation:
-        """Start a rolling restart of a module, one node after the other."""
-        if module not in (module_names := [config.name for config in self._config.modules]):
-            raise NO_SUCH_MODULE.error(module=module, known=", ".join(module_names) or "none")
-        if within_seconds < 0:
-            raise WITHIN_OUT_OF_RANGE.error(within_s=within_seconds)
-        options = [f"--within={within_seconds}"] + ["--force"] * force
-        words = ["stopstart" if stopstart else "restart", *options, "--", module]
-        await start_operation(
-            self._launcher, f"farm-{_RESTART}", self._config.api_socket, self._output_file(_RESTART), words
-        )
-        return Operation(accepted=True, text=f"{module} restarts on one node after the other")
 
-    def _output_file(self, name: str) -> Path:
-        """Return the path of the file that holds the output of the operation `name`."""
-        return self._config.state_dir / f"{name}.txt"
+def _read_order(kind: str, data: Mapping[str, Any]) -> object:
+    """Convert the JSON `data` to the order of an operation of `kind`. Raises BadRequest."""
+    shape = load_kind(kind).order
+    try:
+        if unknown := data.keys() - {field.name for field in fields(shape)}:
+            raise ValueError(f"it has no field {min(unknown)}")
+        return from_json(shape, data, is_strict=True)
+    except (LookupError, TypeError, ValueError) as error:
+        raise runner.BAD_OPERATION.error(cause=f"its order is malformed: {error}") from error
+
+
+def _read_record(data: Mapping[str, Any]) -> OperationRecord:
+    """Convert the JSON `data` to a record. Raises BadRequest, also if its ident could not be part of a file's name."""
+    try:
+        if not (record := from_json(OperationRecord, data, is_strict=True)).ident.isdecimal():
+            raise ValueError("its ident is no number")
+    except (LookupError, TypeError, ValueError) as error:
+        raise runner.BAD_OPERATION.error(cause=f"its record is malformed: {error}") from error
+    return record

@@ -15,11 +15,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from starlette.requests import Request
+
 from farmd import __version__
 from farmd.base.clock import utc_of_s
 from farmd.base.errors import writing
-from farmd.base.places import DEFAULT_SOCKET
-from farmd.daemon.admin.deployments import start_operation
+from farmd.daemon.admin.operations import Operations
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.admin import (
@@ -30,11 +31,12 @@ from farmd.findings.catalogue.admin import (
     UPGRADE_RUNNING,
 )
 from farmd.findings.catalogue.api import DATA_NOT_BASE64, OFFSET_OUT_OF_RANGE
+from farmd.findings.catalogue.tools import NO_NODES_TO_ASK
 from farmd.host import command, systemd
-from farmd.host.launch import Launcher
 from farmd.install import layout, package
 from farmd.install.layout import Kind
-from farmd.operations.record import OperationRecord, text_in
+from farmd.model.operations import UpgradeOrder
+from farmd.operations.record import OperationLog, is_operation_running, text_in
 
 _SCRIPT = layout.HOME / "upgrade-server"
 _SUMS = Path("/var/lib/dpkg/info/farmd.md5sums")
@@ -43,9 +45,9 @@ _MOST_BYTES = 200 << 20
 _PIECE_BYTES = 1 << 20
 UNIT = "farm-upgrade"
 UNIT_OF_ALL = "farm-upgrade-all"
-"""The unit that upgrades all servers for a person at the console. It survives restarts of farmd."""
+"""The unit in which release 43bfc5d9 upgrades all servers for a person at the console."""
 _ALL, _PROGRESS = "all.package", "progress"
-"""The package that `UNIT_OF_ALL` installs, and the file with its output."""
+"""The uploaded package for an upgrade of all servers, and the output of the latest such upgrade."""
 _POLL_S = 5.0
 _COMING = "coming.package"
 """The file for an upload. It is not the file being installed, because two administrators may upgrade at once."""
@@ -63,7 +65,8 @@ class PieceBody:
 class PackageUpgrade(Controller):
     """Installs a package that an administrator sends."""
 
-    def __init__(self, state_dir: Path, launcher: Launcher, emit: EmitEvent) -> None:
+    def __init__(self, state_dir: Path, operations: Operations | None, emit: EmitEvent) -> None:
+        """Declare the routes. `operations` is None on a server that is in no cluster."""
         super().__init__(emit)
         self.name, self.every_s = "upgrade", _POLL_S
         self.routes = (
@@ -72,22 +75,28 @@ class PackageUpgrade(Controller):
             ApiRoute("/v1/upgrade/package", "Upgrade", self._take, "POST", is_command=False),
         )
         self._folder = state_dir / "upgrade"
-        self._launcher = launcher
+        self._operations = operations
         self._seen_at: str | None = None
         """Modification time of the progress file when the last upgrade ended, or farmd started: no
         event is due for it.
         """
 
     async def step(self) -> StepResult:
-        """Emit an event when an upgrade of all nodes that was started at this node's console has ended."""
+        """Emit an event when an upgrade of all nodes that this node has run has ended."""
         if self._seen_at is None:
             self._seen_at = self._progress_changed_at()
-        elif self._progress_changed_at() != self._seen_at and not (await systemd.show(UNIT_OF_ALL)).runs:
+        elif self._progress_changed_at() != self._seen_at and not await self._upgrades_all():
             self._seen_at = self._progress_changed_at()
-            self._emit_end(OperationRecord.read(self._folder / _PROGRESS))
+            self._emit_end(OperationLog.read(self._folder / _PROGRESS))
         return StepResult()
 
-    def _emit_end(self, record: OperationRecord) -> None:
+    async def _upgrades_all(self) -> bool:
+        """Return whether this node runs an upgrade of all nodes."""
+        if await asyncio.to_thread(is_operation_running, self._folder / _PROGRESS):
+            return True
+        return systemd.present() and (await systemd.show(UNIT_OF_ALL)).runs
+
+    def _emit_end(self, record: OperationLog) -> None:
         """Emit `upgrade.ended` with the result in `record`, or with its last line of output if the upgrade was killed.
 
         No event is emitted if there is neither.
@@ -103,7 +112,7 @@ class PackageUpgrade(Controller):
         `files` tells packages apart that were built under one version. `kind` and `architecture` say which one fits.
         """
         version, files = await _installed_version()
-        record = OperationRecord.read(self._folder / _PROGRESS)
+        record = OperationLog.read(self._folder / _PROGRESS)
         return {
             "version": version,
             "files": files,
@@ -147,32 +156,25 @@ class PackageUpgrade(Controller):
                 file.write(data)
         return {"version": "", "state": "receiving"}
 
-    async def _begin(self, *, sha256: str, everywhere: bool = False) -> Mapping[str, Any]:
+    async def _begin(self, request: Request, *, sha256: str, everywhere: bool = False) -> Mapping[str, Any]:
         """Start to install the uploaded package on this node, or with `everywhere` on one node after the other.
 
         farmd is restarted soon after.
         """
-        if systemd.present() and (await systemd.show(UNIT_OF_ALL if everywhere else UNIT)).runs:
+        if await self._upgrades_all() if everywhere else systemd.present() and (await systemd.show(UNIT)).runs:
             raise UPGRADE_RUNNING.error()
         await asyncio.to_thread(self._check_package_fits)
-        words = await asyncio.to_thread(
-            self._prepare_cluster_upgrade if everywhere else self._prepare_node_upgrade, sha256
-        )
         if everywhere:
-            await start_operation(self._launcher, UNIT_OF_ALL, DEFAULT_SOCKET, self._folder / _PROGRESS, words)
+            if self._operations is None:
+                raise NO_NODES_TO_ASK.error()
+            file = await asyncio.to_thread(lambda: self._verified_package(sha256).rename(self._folder / _ALL))
+            await self._operations.begin("upgrade", UpgradeOrder([str(file)]), request.state.caller.account)
         else:
+            words = await asyncio.to_thread(self._prepare_node_upgrade, sha256)
             await _run(*systemd.detached(words, "farmd: another version is installed", UNIT))
         where = " on all nodes" if everywhere else ""
         self._emit("upgrade.begun", f"another version of farmd is being installed{where} (SHA-256 {sha256[:12]}...)")
         return {"version": (await _installed_version())[0], "state": "starting"}
-
-    def _prepare_cluster_upgrade(self, sha256: str) -> list[str]:
-        """Set the uploaded package aside for an upgrade of all nodes, and return the arguments for `start_operation`.
-
-        Raises Refused unless the package's checksum is `sha256`.
-        """
-        self._verified_package(sha256).rename(self._folder / _ALL)
-        return ["upgrade", str(self._folder / _ALL)]
 
     def _prepare_node_upgrade(self, sha256: str) -> list[str]:
         """Put the uploaded package and the upgrade script in place, and return the command that upgrades this node.

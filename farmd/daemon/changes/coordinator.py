@@ -13,8 +13,8 @@ import random
 import ssl
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -37,6 +37,7 @@ from farmd.daemon.changes.round import NEWEST, AskServer, ChangeRound
 from farmd.daemon.runtime.controller import EmitEvent
 from farmd.daemon.runtime.store_check import try_store
 from farmd.findings.catalogue.changes import CONFIRMED_TOO_LATE
+from farmd.findings.catalogue.revisions import CHANGE_UNDER_WAY
 from farmd.joining import farm_text
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.cluster.view import ConfigId
@@ -63,6 +64,10 @@ MakeFiles = Callable[[Revision], tuple[ClusterFiles, str]]
 async def _no_heard_nodes() -> Mapping[NodeId, ConfigId | None]:
     """Return no heard nodes. The default for `HeardNodes` where no engine runs."""
     return {}
+
+
+async def _refuse_nothing(operation: str) -> None:
+    """Let every change pass. The default for `refuse_during_operation`."""
 
 
 class Changed(NamedTuple):
@@ -122,6 +127,16 @@ class ChangeCoordinator:
         self.reloaded: dict[RevisionRank, ClusterFiles] = {}  # See `files.reloaded_files`.
         self._one_at_a_time = asyncio.Lock()
         """One change is made or taken at a time on this server."""
+        self.refuse_during_operation: Callable[[str], Awaitable[None]] = _refuse_nothing
+        """Raises Refused while a planned operation runs, unless it is the one whose ident is passed."""
+
+    @asynccontextmanager
+    async def between_changes(self) -> AsyncIterator[None]:
+        """Keep this node from making or taking a change during the block. Raises Refused if another node makes one."""
+        async with self._one_at_a_time:
+            if self._lock.rank is not None and self._lock.is_for(self._lock.rank, boot_ns()):
+                raise CHANGE_UNDER_WAY.error()
+            yield
 
     def read_from_disk(self) -> tuple[FarmConfig, ClusterFiles]:
         """Return the parsed farm.toml and the cluster's files, as they are on this node's disk now."""
@@ -159,6 +174,7 @@ class ChangeCoordinator:
         is_trial: bool = False,
         confirm_s: int = 0,
         contents: Sequence[MirrorContent] = (),
+        operation: str | None = "",
     ) -> Changed:
         """Make the next revision of the configuration on all nodes, and return the old and new revision.
 
@@ -169,6 +185,8 @@ class ChangeCoordinator:
         `is_join`: the new member has just called, so it exists. `is_verdict`: a person confirms or rolls back.
         `is_trial`: all servers check the change, and none takes it. After a trial, or if nothing changes, both
         revisions in the result are the old one.
+
+        A running operation refuses the change, unless its ident is `operation`, or that is None, or with `alone`.
         """
         async with self._one_at_a_time:
             was_installed_late = await asyncio.to_thread(self._install)
@@ -184,6 +202,8 @@ class ChangeCoordinator:
                 if was_installed_late:
                     self._reload()
                 return Changed(old, old, ())
+            if operation is not None and not (alone or is_trial):
+                await self.refuse_during_operation(operation)
             confirms = is_verdict and files == basis.files
             await asyncio.to_thread(self._check_in_time, old, confirms)
             made_at = max(utc_text(), later(old.made_at), later(self._lock.latest))

@@ -23,8 +23,9 @@ from farmd.diagnosis.cluster import is_explained
 from farmd.diagnosis.replicas import PairLeft, ReplicaContent, pairs_left
 from farmd.findings.catalogue import recovery
 from farmd.operations.clients import Clients
+from farmd.operations.clock import in_thread
 from farmd.operations.module_condition import start_failure
-from farmd.operations.progress import Progress, Steps, in_thread, is_restarting, retry, slow_call, wait
+from farmd.operations.progress import Progress, Steps, is_restarting, retry, slow_call, wait
 from farmd.operations.recover.commands import give_command, has_ended
 from farmd.operations.recover.consent import RecoveryConsent
 from farmd.operations.recover.plan import RecoveryChoices, RecoveryPlan, RecoveryVerb, missing_nodes, plan_recovery

@@ -11,14 +11,14 @@ from farmd.base.errors import NotFound, PeerError
 from farmd.client import Answer
 from farmd.findings.catalogue import rolling as found
 from farmd.findings.catalogue.sync import SYNC_UNDONE
-from farmd.model.rolling import ReleaseOrder
+from farmd.model.rolling import ModuleRollOrder, ReleaseOrder
 from farmd.operations.clients import Clients
 from farmd.operations.deploy import find_target, run_release_order
-from farmd.operations.module_roll import restart_in_turn
 from farmd.operations.orphan import go_back_alone
 from farmd.operations.progress import Progress, run
 from farmd.operations.rolling import RollPace
 from tests.raising import raises_kind
+from tests.support.operations import conducted
 
 CLUSTER = Clients(Path())
 PACE = RollPace(0, 0)
@@ -158,6 +158,10 @@ def site(monkeypatch):
     assert {one.lease for one in site.all} <= {"", "another"}
 
 
+def restart():
+    return conducted("restart", ModuleRollOrder("web", within_seconds=0, check_timeout_seconds=0), CLUSTER, "a")
+
+
 def deployment(action="deploy", **wanted):
     return run_release_order(
         CLUSTER, ReleaseOrder(action, ["/www"], within_seconds=0, check_timeout_seconds=0, **wanted)
@@ -248,7 +252,7 @@ def test_an_orphan_goes_back_at_once_if_it_has_no_clients_and_else_after_the_oth
         site.log.append("b is done")
         site["b"].lease = ""
 
-    monkeypatch.setattr("farmd.operations.progress.time.sleep", other_finishes)
+    monkeypatch.setattr("farmd.operations.clock.sleep", other_finishes)
     site["a"].lease = site["b"].lease = "dead"
     site["a"].stage = stage
     go_back_alone(CLUSTER, "dead", ["/www"], lambda: site["a"].change("old"))
@@ -278,16 +282,13 @@ def test_the_last_living_node_needs_force_and_an_only_node_does_not(site):
 def test_two_operations_exclude_each_other(site):
     site["b"].lease = "another"
     with raises_kind(found.ROLL_BUSY):
-        run(restart_in_turn(CLUSTER, "web", PACE))
+        run(restart())
     assert site.log == []
 
 
-def test_an_older_node_is_restarted_in_its_turn_but_gets_no_deployment(site):
-    site["b"].is_old = True
-    with raises_kind(found.ROLL_PEER_TOO_OLD, nodes=["b"]):
-        run(deployment())
-    answers = [one.answer["data"] for one in restart_in_turn(CLUSTER, "web", PACE) if one.answer]
-    assert site.log == ["c restarted", "a restarted", "b restarted with clients"]
+def test_a_restart_answers_for_each_node(site):
+    answers = [step.answer["data"] for step in restart() if step.answer]
+    assert site.log == ["b restarted", "c restarted", "a restarted"]
     assert answers == [{"accepted": True, "text": "web restarts"}] * 3
 
 
@@ -308,5 +309,5 @@ def test_one_site_does_not_replace_all_sites_by_default(tmp_path):
 def test_a_restart_that_misses_a_node_restarts_the_others_and_fails(site):
     site["b"].state = "failed"
     with raises_kind(found.RESTART_MISSED, missed=["b"]):
-        run(restart_in_turn(CLUSTER, "web", PACE))
+        run(restart())
     assert site.log == ["c restarted", "a restarted"]

@@ -7,10 +7,8 @@ import pytest
 
 from farmd.base.errors import DaemonUnreachable, NotFound, Refused
 from farmd.findings.catalogue.member_commands import LEAVE_CALLED_OFF
-from farmd.operations import __main__ as program
 from farmd.operations.drain import leave_for_shutdown
-from farmd.operations.progress import Progress, done, is_restarting, retry, run, wait
-from farmd.operations.record import OperationRecord, steps_file
+from farmd.operations.progress import Progress, is_restarting, retry, run, wait
 
 
 def test_a_wait_outlasts_a_restart_of_farmd_but_not_the_loss_of_its_subject():
@@ -45,33 +43,6 @@ def test_an_operation_hears_of_an_interrupt_while_its_progress_is_shown():
     with pytest.raises(KeyboardInterrupt):
         run(steps(), show)
     assert show.call_args.args[0].step == "interrupted"
-
-
-@pytest.mark.parametrize("fails", [False, True])
-def test_the_console_finds_text_steps_and_outcome(tmp_path, monkeypatch, capsys, fails):
-    def remove_member(_, node, **how):
-        yield Progress("drain", f"{node} gets no new clients", node, how)
-        if fails:
-            raise Refused("new keys", "node3 is away", "Bring it back")
-        yield done("it is out")
-
-    monkeypatch.setattr(program, "remove_member", remove_member)
-    output = tmp_path / "removal.txt"
-    steps_file(output).write_text("of an earlier run\n")
-    code = program.main(
-        ["--socket", "api.sock", "--steps", str(steps_file(output)), "remove", "--force", "--", "node2"]
-    )
-    output.write_text(capsys.readouterr().out)
-    with steps_file(output).open("a") as file:
-        file.write('{"step": "cut sh')
-
-    record = OperationRecord.read(output)
-    assert (code, record.end["outcome"]) == ((1, "error") if fails else (0, "done"))
-    assert record.steps[0]["values"] == {"force": True, "alone": False}
-    assert record.text.splitlines() == [one["text"] for one in record.steps]
-
-    output.write_text("the previous release's farmctl has run since\n")
-    assert OperationRecord.read(output).steps == []
 
 
 def test_a_shutdown_leaves_again_after_an_undrain():

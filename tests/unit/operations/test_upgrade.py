@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from farmd.base.errors import FarmError, TimedOut
-from farmd.operations import progress, upgrade
+from farmd.operations import clock, upgrade
 
 
 class Server:
@@ -27,7 +27,8 @@ class Server:
 
 
 def follow(monkeypatch, server):
-    monkeypatch.setattr(progress, "time", server)
+    monkeypatch.setattr(clock, "now_s", server.monotonic)
+    monkeypatch.setattr(clock, "sleep", server.sleep)
     return [step.text for step in upgrade._follow(server, "node1")]
 
 

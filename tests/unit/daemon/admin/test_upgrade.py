@@ -16,7 +16,6 @@ from unittest.mock import AsyncMock
 import pytest
 
 from farmd.base.errors import KernelError
-from farmd.cli.cluster import upgrade as order
 from farmd.cli.session import Session
 from farmd.daemon.admin import upgrade
 from farmd.daemon.api import server as api
@@ -25,12 +24,13 @@ from farmd.findings.catalogue.install import NOT_A_PACKAGE
 from farmd.findings.catalogue.operations import PACKAGE_MISSING, UPGRADE_UNHEALTHY
 from farmd.findings.catalogue.usage import SEVERAL_PACKAGES
 from farmd.host import systemd
-from farmd.host.launch import SystemdUnits
 from farmd.install import layout
 from farmd.install.layout import Kind
 from farmd.model.answers import ServiceData
 from farmd.model.cluster.nodes import MemberState
+from farmd.model.operations import UpgradeOrder
 from tests.raising import raises_kind, raises_variant
+from tests.support.operations import conducted
 from tests.unit.console.browsing import send
 from tests.unit.fake_farmd import FakeFarmd, farm_status
 from tests.unit.install.debs import SUMS, deb
@@ -46,7 +46,7 @@ async def test_a_package_that_is_being_installed_is_not_written_over(
     monkeypatch.setattr(systemd, "show", show)
     (tmp_path / "upgrade").mkdir()
     (tmp_path / "upgrade" / "new.deb").write_bytes(b"the first one")
-    app = api.build(FakeFarmd(tmp_path), upgrade.PackageUpgrade(tmp_path, SystemdUnits(), lambda *_: None).routes)
+    app = api.build(FakeFarmd(tmp_path), upgrade.PackageUpgrade(tmp_path, None, lambda *_: None).routes)
 
     package = json.dumps({"offset": 0, "data": base64.b64encode(b"other").decode()}).encode()
     begin = json.dumps({"sha256": hashlib.sha256(b"other").hexdigest()}).encode()
@@ -65,7 +65,7 @@ async def test_a_package_that_comes_while_another_one_is_looked_at_is_not_instal
     monkeypatch.setattr(systemd, "present", lambda: True)
     monkeypatch.setattr(systemd, "show", AsyncMock(return_value=SimpleNamespace(runs=False)))
     monkeypatch.setattr(upgrade.PackageUpgrade, "_check_package_fits", lambda _: coming.write_bytes(b"theirs"))
-    part = upgrade.PackageUpgrade(tmp_path, SystemdUnits(), lambda *_: None)
+    part = upgrade.PackageUpgrade(tmp_path, None, lambda *_: None)
     order = json.dumps({"sha256": hashlib.sha256(b"mine").hexdigest()}).encode()
 
     status, _, answer = await send(api.build(FakeFarmd(tmp_path), part.routes), "POST", "/v1/upgrade", {}, order)
@@ -79,8 +79,9 @@ async def test_who_ordered_an_upgrade_at_the_console_is_told_how_it_ended(
 ) -> None:
     told: list[tuple[object, ...]] = []
     unit = SimpleNamespace(runs=False)
+    monkeypatch.setattr(systemd, "present", lambda: True)
     monkeypatch.setattr(upgrade.systemd, "show", AsyncMock(return_value=unit))
-    part = upgrade.PackageUpgrade(tmp_path, SystemdUnits(), lambda *event: told.append(event))
+    part = upgrade.PackageUpgrade(tmp_path, None, lambda *event: told.append(event))
     progress = tmp_path / "upgrade" / "progress"
     progress.parent.mkdir()
     progress.write_text("node1 runs 7.1\nall nodes run the new version\n")
@@ -118,7 +119,7 @@ def test_only_a_package_of_farmd_that_fits_is_installed(
     coming = deb(tmp_path / "upgrade" / "coming.package", name, architecture=architecture)
 
     with raises_variant(kind, **values):
-        upgrade.PackageUpgrade(tmp_path, SystemdUnits(), lambda *_: None)._check_package_fits()
+        upgrade.PackageUpgrade(tmp_path, None, lambda *_: None)._check_package_fits()
     assert coming.exists()
 
 
@@ -225,6 +226,10 @@ class Server:
         self.files = NEW
 
 
+def upgrade_with(files, force=False):
+    list(conducted("upgrade", UpgradeOrder([str(file) for file in files], force), Session.from_environment()))
+
+
 def test_an_interrupted_upgrade_goes_on_where_it_was(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     servers = {"node2": Server(NEW), "node3": Server("old"), None: Server(NEW)}
     servers["node3"].runs = True  # The order was interrupted, the installation was not: this one was another version's.
@@ -232,7 +237,7 @@ def test_an_interrupted_upgrade_goes_on_where_it_was(tmp_path: Path, monkeypatch
     servers["node2"].starts = True  # farmd was just ended, with the programs that it had asked.
     deb(tmp_path / "new.deb")
 
-    order.upgrade(Session.from_environment(), [tmp_path / "new.deb"])
+    upgrade_with([tmp_path / "new.deb"])
 
     assert [server.got for server in servers.values()] == [0, 1, 0]
 
@@ -246,9 +251,9 @@ def test_an_upgrade_may_leave_out_a_server_that_is_away(tmp_path: Path, monkeypa
     deb(tmp_path / "new.deb")
 
     with raises_variant(UPGRADE_UNHEALTHY) as caught:
-        order.upgrade(Session.from_environment(), [tmp_path / "new.deb"])
+        upgrade_with([tmp_path / "new.deb"])
     assert "node2 is failed" in caught.value.values["cause"]
-    order.upgrade(Session.from_environment(), [tmp_path / "new.deb"], force=True)
+    upgrade_with([tmp_path / "new.deb"], force=True)
 
     assert server.got == 1  # This one stands for node3 and node1.
 
@@ -259,11 +264,11 @@ def test_each_server_gets_its_kind_of_package_or_none_gets_any(tmp_path: Path, m
     intel, arm = (deb(tmp_path / name, architecture=name) for name in ("amd64", "arm64"))
 
     with raises_variant(PACKAGE_MISSING, node="node3", kind="deb", architecture="aarch64"):
-        order.upgrade(Session.from_environment(), [intel])
+        upgrade_with([intel])
     with raises_kind(SEVERAL_PACKAGES):
-        order.upgrade(Session.from_environment(), [intel, deb(tmp_path / "other", version="3", architecture="arm64")])
+        upgrade_with([intel, deb(tmp_path / "other", version="3", architecture="arm64")])
     assert [server.got for server in servers.values()] == [0, 0, 0]
 
-    order.upgrade(Session.from_environment(), [intel, arm])
+    upgrade_with([intel, arm])
     wanted = [hashlib.sha256(file.read_bytes()).hexdigest() for file in (intel, arm, intel)]
     assert [server.sha256 for server in servers.values()] == wanted

@@ -1,0 +1,41 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The options `--attach`, `--resume` and `--abort`, which every command that begins a planned operation has."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Annotated, Any
+
+import typer
+
+from farmd.cli.session import ALL, Session
+from farmd.findings.catalogue.runner import STEERING_USAGE
+
+AttachOption = Annotated[bool, typer.Option("--attach", help="Follow the latest such operation, on any node")]
+ResumeOption = Annotated[bool, typer.Option("--resume", help="Go on with it if it has stopped, and follow it")]
+AbortOption = Annotated[bool, typer.Option("--abort", help="End it now, and undo what can be undone")]
+
+
+def steered(
+    session: Session,
+    kind: str,
+    attach: bool,
+    resume: bool,
+    abort: bool,
+    *,
+    has_order: bool = False,
+    changes: Mapping[str, Any] | None = None,
+) -> bool:
+    """Follow, resume or abort the latest operation of `kind` if one of those options is given, and return whether.
+
+    `has_order` says that the arguments of a new operation are given, which these options exclude. A resumed operation
+    gets `changes` in place of those fields of its order.
+    """
+    commands = [name for name, is_given in (("attach", attach), ("resume", resume), ("abort", abort)) if is_given]
+    if len(commands) + has_order > 1:
+        raise STEERING_USAGE.error()
+    if commands:
+        from farmd.operations.follower import steer
+
+        session.follow(steer(session.on(None) if session.node == ALL else session, kind, commands[0], changes))
+    return bool(commands)

@@ -1,0 +1,243 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Runs the steps of one planned operation, and keeps its record. Pure: the clients and the store are passed in."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Any, Generic, TypeVar
+
+from farmd.base.envelope import error_data
+from farmd.base.errors import FarmError
+from farmd.base.net.codec import from_json, to_json
+from farmd.base.phrases import paragraph
+from farmd.findings.catalogue.rolling import ROLL_BUSY
+from farmd.findings.catalogue.runner import OPERATION_DIED, OPERATION_TAKEN_OVER, for_kind
+from farmd.model.answers import MemberData
+from farmd.model.operations import STEP_S, OperationPhase, OperationRecord
+from farmd.model.rolling import ROLL_LEASE_S
+from farmd.model.runtime.callers import AccessRole
+from farmd.operations import clock
+from farmd.operations.clients import Clients
+from farmd.operations.progress import INTERRUPTED, Progress, Steps, done, is_restarting, retry
+
+OrderT = TypeVar("OrderT")
+StateT = TypeVar("StateT")
+InnerOrderT = TypeVar("InnerOrderT")
+InnerStateT = TypeVar("InnerStateT")
+
+StoreRecord = Callable[[OperationRecord], OperationRecord]
+"""Saves a record, and returns it with any `request` of a person. See `OperationBook.save`."""
+
+_RESTART_S = 900.0
+"""An operation may stop its own node's farmd, as a patch does."""
+_AGAIN_S = 0.5
+
+
+@dataclass(slots=True)
+class NoState:
+    """The state of an operation that is never left half done."""
+
+
+@dataclass(frozen=True, slots=True)
+class OperationKind(Generic[OrderT, StateT]):
+    """A kind of planned operation. `farmd.operations.kinds` lists them."""
+
+    order: type[OrderT]
+    """A frozen dataclass with what the person wants. All nodes get a copy."""
+    state: type[StateT]
+    """A dataclass with how far the operation is. While it has its defaults, a failure leaves nothing to resume."""
+    steps: Callable[[Run[OrderT, StateT]], Steps[None]]
+    """Does what is left to do, according to the state."""
+    what: Callable[[OrderT], str]
+    command: str
+    """The farmctl command that takes `--attach`, `--resume` and `--abort`. It may name the order's fields in braces."""
+    check: Callable[[OrderT], None] = lambda _: None
+    """Raises FarmError for a bad order. It runs in farmd, before the operation begins."""
+    undo: Callable[[Run[OrderT, StateT]], Steps[None]] | None = None
+    """Cleans up after an abort, perhaps on another node than the steps ran on."""
+    goes_on: bool = True
+    """After its process was cut off, as by a reboot, the steps go on. Otherwise the operation is undone."""
+    is_gentle: bool = False
+    """Ctrl-C takes effect only in `Run.stop_if_cancelled`. An abort always interrupts at once."""
+    node_fields: tuple[str, ...] = ()
+    """The fields of the state that name nodes: a text, a list, or the keys of a dict."""
+    role: AccessRole = AccessRole.ADMIN
+    """The least role that may begin, follow and steer it."""
+
+
+class Run(Generic[OrderT, StateT]):
+    """What the steps of an operation work with: the cluster, the order, and the state, which they change and `save`."""
+
+    def __init__(self, cluster: Clients, order: OrderT, state: StateT, keeper: _RecordKeeper) -> None:
+        self.cluster = cluster
+        self.order = order
+        self.state = state
+        self._keeper = keeper
+
+    @property
+    def record(self) -> OperationRecord:
+        """The operation's record, as it was last saved."""
+        return self._keeper.record
+
+    def save(self) -> None:
+        """Store the state, also on the other nodes that answer. Raises FarmError if the operation was taken over."""
+        self._keeper.save(_RESTART_S)
+
+    def members(self) -> dict[str, MemberData]:
+        """Fetch the status of each of today's members, by name."""
+        status = retry(self.cluster.client().status, _RESTART_S, is_restarting, _AGAIN_S)
+        return {member["name"]: member for member in status.data["members"]}
+
+    def reconcile(self) -> None:
+        """Drop the nodes that are no longer members from the kind's `node_fields`. Each run begins with this."""
+        self._keeper.reconcile()
+
+    def stop_if_cancelled(self) -> None:
+        """Raise KeyboardInterrupt if a person has cancelled or aborted the operation."""
+        self.save()
+        if self.record.request:
+            raise KeyboardInterrupt
+
+    def nested(self, order: InnerOrderT, state: InnerStateT) -> Run[InnerOrderT, InnerStateT]:
+        """Return a run for the steps of another kind. Their `state` is saved if it is a field of this run's state."""
+        return Run(self.cluster, order, state, self._keeper)
+
+
+def conduct(
+    kind: OperationKind[Any, Any], record: OperationRecord, cluster: Clients, store: StoreRecord
+) -> Steps[None]:
+    """Run what is left of the operation in `record`, or undo it if it is aborted, and yield its progress.
+
+    Only the last step has an outcome, and it comes after the end is stored. A failure is such a step, not an exception.
+    Throw KeyboardInterrupt in to interrupt the operation.
+    """
+    keeper = _RecordKeeper(kind, record, cluster, store)
+    phase, failure = OperationPhase.DONE, ""
+    try:
+        last = yield from keeper.carry_out()
+    except FarmError as error:
+        text = paragraph(error.subject, error.cause, error.next_step)
+        last = Progress("error", text, values=error_data(error), outcome="error", kind="remark")
+        failure = error.cause
+    except KeyboardInterrupt:
+        failure = "it was aborted" if keeper.record.request == "abort" else "it was cancelled"
+        last = Progress(INTERRUPTED, failure, outcome="error", kind="remark")
+    if failure:
+        phase = OperationPhase.STOPPED if keeper.state_data() else OperationPhase.FAILED
+    with suppress(FarmError):  # farmd then takes the end from the log.
+        keeper.save(_RESTART_S, phase=phase, failure=failure, deadline_s=clock.wall_s(), awaits_reboot=False)
+    yield last
+
+
+class _RecordKeeper:
+    """Drives the generators of one kind of operation, and saves each of their steps with its deadline."""
+
+    def __init__(
+        self, kind: OperationKind[Any, Any], record: OperationRecord, cluster: Clients, store: StoreRecord
+    ) -> None:
+        self.record = record
+        self._kind = kind
+        self._store = store
+        self._run = Run(cluster, from_json(kind.order, record.order), from_json(kind.state, record.state), self)
+
+    def carry_out(self) -> Steps[Progress]:
+        """Run the steps or the undoing, as the record says, and return the last step without yielding it.
+
+        Raises FarmError after a failure, and KeyboardInterrupt after a cancellation or an abort.
+        """
+        record = self.record
+        if record.cut_offs and not self._kind.goes_on and record.request != "abort":
+            yield from self._undo()
+            raise for_kind(record.kind, OPERATION_DIED).error(
+                what=record.what, command=record.command, node=record.leader
+            )
+        try:
+            if record.request == "abort" or (record.request and not self._kind.is_gentle):
+                raise KeyboardInterrupt
+            return (yield from self._drive(self._kind.steps))
+        except (KeyboardInterrupt, FarmError) as error:
+            self.save(_RESTART_S)  # It brings the request, and raises if another node has the operation now.
+            if self.record.request != "abort":
+                raise
+            yield from self._undo()
+            raise KeyboardInterrupt from error
+
+    def _undo(self) -> Steps[None]:
+        """Run the kind's `undo`, if it has one, and clear the state, so that nothing is left to resume."""
+        if self._kind.undo is not None and (last := (yield from self._drive(self._kind.undo))).text:
+            yield replace(last, outcome="", answer=None)
+        self._run.state = self._kind.state()
+
+    def _drive(self, make_steps: Callable[[Run[Any, Any]], Steps[None]]) -> Steps[Progress]:
+        """Run the generator from `make_steps` with `_relay`. Start it again while an earlier run's leases linger."""
+        until_s = clock.now_s() + (2 * ROLL_LEASE_S if self.record.run > 1 else 0)
+        while True:
+            try:
+                self.reconcile()
+                return (yield from self._relay(make_steps(self._run)))
+            except FarmError as error:
+                if not ROLL_BUSY.matches(error) or clock.now_s() >= until_s:
+                    raise
+            clock.sleep(4 * _AGAIN_S)
+
+    def _relay(self, steps: Steps[None]) -> Steps[Progress]:
+        """Save and yield each of `steps`, and return the last one if it has an outcome, or else a step without text.
+
+        An interrupt is thrown into `steps`, which may have to take something back.
+        """
+        last: Progress | None = None
+        interrupt: BaseException | None = None
+        while True:
+            try:
+                progress = next(steps) if interrupt is None else steps.throw(interrupt)
+            except StopIteration:
+                return last or replace(done(""), answer=None)
+            earlier, last, interrupt = last, progress if progress.outcome else None, None
+            try:
+                if earlier is not None:  # A nested operation has ended.
+                    yield replace(earlier, outcome="", kind="progress", answer=None)
+                if last is None:
+                    self._begin_step(progress)
+                    yield progress
+            except (KeyboardInterrupt, FarmError) as error:
+                interrupt = error
+
+    def _begin_step(self, progress: Progress) -> None:
+        """Save the step that `progress` begins, with its deadline. A bounded wait only puts the deadline off."""
+        deadline_s = clock.wall_s() + (progress.within_s or STEP_S)
+        try:
+            if progress.step == "waiting":
+                if progress.within_s and deadline_s > self.record.deadline_s:
+                    self.save(0, deadline_s=deadline_s)
+            elif progress.kind == "progress" and progress.step != "output":
+                awaits_reboot = (progress.step, progress.node) == ("reboot", self.record.leader)
+                self.save(0, step=progress.step, node=progress.node, deadline_s=deadline_s, awaits_reboot=awaits_reboot)
+        except FarmError as error:  # farmd may be restarting. The next save has the step, too.
+            if OPERATION_TAKEN_OVER.matches(error):
+                raise
+
+    def state_data(self) -> dict[str, Any]:
+        """Return the operation's state as JSON data, which is empty while the state has its defaults."""
+        return {} if self._run.state == self._kind.state() else dict(to_json(self._run.state))
+
+    def save(self, within_s: float, **changes: Any) -> None:
+        """Store the record with the present state and these `changes`, waiting up to `within_s` for farmd."""
+        self.record = replace(self.record, state=self.state_data(), **changes)
+        self.record = retry(lambda: self._store(self.record), within_s, is_restarting, _AGAIN_S)
+
+    def reconcile(self) -> None:
+        """Drop the nodes that are no longer members from the fields of the state that name nodes."""
+        state = self._run.state
+        if not self._kind.node_fields or not self.state_data():
+            return
+        members = self._run.members()
+        for name in self._kind.node_fields:
+            match getattr(state, name):
+                case str(node) if node not in members:
+                    setattr(state, name, "")
+                case list(nodes):
+                    nodes[:] = [node for node in nodes if node in members]
+                case dict(by_node):
+                    setattr(state, name, {node: value for node, value in by_node.items() if node in members})

@@ -1,0 +1,211 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The lock and the records of operations among three real controllers. The network and the processes are stand-ins."""
+
+import asyncio
+import json
+from contextlib import nullcontext
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from farmd.base.errors import BadRequest, FarmError, PeerError
+from farmd.base.net.codec import to_json
+from farmd.client import read_answer
+from farmd.daemon.admin.errands import ErrandRoutes
+from farmd.daemon.admin.operations import Operations
+from farmd.daemon.api import server as api
+from farmd.findings.catalogue.rolling import ROLL_BUSY
+from farmd.model.operations import OperationPhase
+from tests.raising import raises_kind
+from tests.unit.console.browsing import send
+from tests.unit.fake_farmd import FakeFarmd
+
+MEMBERS = [SimpleNamespace(name=name, id=number) for number, name in enumerate("abc")]
+RESTART = {"kind": "restart", "order": {"module": "web"}}
+
+
+class Node:
+    """One farmd with its launcher and its client of the other nodes."""
+
+    def __init__(self, cluster, member, folder):
+        self.cluster, self.member, self.folder = cluster, member, folder
+        self.others = [other.name for other in MEMBERS if other != member]
+        self.launched = []
+        folder.mkdir()
+        self.boot()
+
+    def boot(self):
+        self.is_up, self.has_process, self.shuts_down = True, False, False
+        by_name = {member.name: member for member in MEMBERS}
+        config = SimpleNamespace(
+            me=self.member, members=MEMBERS, member=by_name.get, state_dir=self.folder, api_socket=""
+        )
+        self.operations = Operations(config, self, self, self.heard, nullcontext, lambda *_: None)
+        routes = (*self.operations.routes, *ErrandRoutes(config, self, self.operations).routes)
+        self.app = api.build(FakeFarmd(self.folder), routes)
+
+    async def heard(self):
+        return [node.member.id for node in self.cluster.values() if node.is_up]
+
+    async def call(self, node, method, path, body=None, **_):
+        await asyncio.sleep(0)
+        if not self.cluster[node].is_up:
+            raise PeerError(node, "it is silent", "Wait")
+        return await self.cluster[node].ask(method, path, body)
+
+    async def ask(self, method, path, body=None):
+        status, _, answer = await send(self.app, method, path, {}, b"" if body is None else json.dumps(body).encode())
+        return read_answer(status, answer, "farmd")
+
+    async def detach(self, unit, module, words, output):
+        self.has_process = True
+        self.launched.append(self.record)
+
+    async def runs(self, _):
+        return self.has_process
+
+    async def end(self, _):
+        self.has_process = False
+
+    async def is_shutting_down(self):
+        return self.shuts_down
+
+    @property
+    def record(self):
+        return self.operations.book.records[-1]
+
+    async def save(self, **changes):
+        """Save the record as the operation's process does."""
+        record = to_json(replace(self.launched[-1], **changes))
+        await self.ask("POST", f"/v1/operations/{record['ident']}/save", {"record": record})
+        self.has_process = self.record.is_running
+
+    async def codes(self):
+        await self.operations.poll()
+        return [finding.kind.code for finding in (await self.operations.show()).findings]
+
+
+@pytest.fixture
+def nodes(tmp_path):
+    cluster = {}
+    cluster.update({member.name: Node(cluster, member, tmp_path / member.name) for member in MEMBERS})
+    return list(cluster.values())
+
+
+async def test_every_node_names_the_operation_and_refuses_others_and_changes(nodes):
+    a, b, c = nodes
+    await b.ask("POST", "/v1/operations", RESTART)
+    for node in nodes:
+        assert await node.codes() == ["operation-under-way"]
+        await node.operations.refuse_change(b.record.ident)
+        with raises_kind(ROLL_BUSY, what="restart of web"):
+            await node.operations.refuse_change("")
+        with raises_kind(ROLL_BUSY):
+            await node.ask("POST", "/v1/deployments", {})
+    await b.save(phase=OperationPhase.DONE)
+    assert [await node.codes() for node in nodes] == [[], [], []]
+    assert (a.launched, c.launched) == ([], [])
+
+
+async def test_of_operations_that_begin_at_once_exactly_one_runs(nodes):
+    results = await asyncio.gather(
+        *(node.ask("POST", "/v1/operations", RESTART) for node in nodes), return_exceptions=True
+    )
+    assert [isinstance(result, FarmError) for result in results].count(False) == 1
+    (leader,) = [node for node in nodes if node.launched]
+    for node in nodes:
+        assert [record.leader for record in node.operations.book.open] == [leader.member.name]
+
+
+async def test_a_dead_leader_holds_nothing_up_and_starts_nothing_when_it_is_back(nodes):
+    a, b, c = nodes
+    await a.ask("POST", "/v1/operations", RESTART)
+    await a.save(state={"finished": ["b"]})
+    a.is_up = False
+    assert await c.codes() == ["operation-stopped"]
+    await c.operations.refuse_change("")
+    await b.ask("POST", "/v1/deployments", {})
+    await b.save(phase=OperationPhase.DONE)
+    a.boot()
+    assert (await a.codes(), len(a.launched)) == (["operation-stopped"], 1)
+
+
+@pytest.mark.parametrize(("verb", "request_"), [("resume", ""), ("abort", "abort")])
+async def test_another_node_takes_over_from_a_dead_leader(nodes, verb, request_):
+    a, _, c = nodes
+    await a.ask("POST", "/v1/operations", RESTART)
+    await a.save(state={"finished": ["b"]})
+    a.is_up = False
+    await c.ask("POST", f"/v1/operations/restart/{verb}", {"changes": {"force": True}})
+    (run,) = c.launched
+    assert (run.state, run.request, run.order["force"]) == ({"finished": ["b"]}, request_, True)
+    a.boot()
+    await a.codes()
+    assert (a.record.leader, len(a.launched)) == ("c", 1)
+
+
+async def test_a_planned_reboot_keeps_the_lock_and_the_operation_goes_on(nodes):
+    a, b, _ = nodes
+    await a.ask("POST", "/v1/operations", RESTART)
+    await a.save(awaits_reboot=True)
+    a.has_process, a.shuts_down = False, True
+    assert (await a.codes(), len(a.launched)) == (["operation-under-way"], 1)
+    a.is_up = False
+    await b.ask("POST", "/v1/operations/restart/resume", {})
+    await b.operations.refuse_change("")
+    with raises_kind(ROLL_BUSY):
+        await b.ask("POST", "/v1/deployments", {})
+    a.boot()
+    await a.codes()
+    assert ([run.run for run in a.launched], b.launched, b.record.run) == ([1, 2], [], 2)
+
+
+async def test_an_abort_reaches_the_leader_and_a_second_one_kills_its_process(nodes):
+    a, b, _ = nodes
+    await a.ask("POST", "/v1/operations", RESTART)
+    await b.ask("POST", "/v1/operations/restart/abort", {})
+    assert (len(list(a.folder.glob("operations/*.cancel"))), a.has_process) == (1, True)
+    await b.ask("POST", "/v1/operations/restart/abort", {})
+    await a.codes()
+    assert [run.request for run in a.launched] == ["", "abort"]
+
+
+async def test_a_stopped_operation_outlasts_one_of_another_kind_and_following_starts_nothing(nodes):
+    a, b, _ = nodes
+    await a.ask("POST", "/v1/operations", RESTART)
+    await a.save(state={"finished": ["b"]}, phase=OperationPhase.STOPPED, failure="it is wet")
+    await b.ask("POST", "/v1/deployments", {})
+    await b.save(phase=OperationPhase.DONE)
+    assert (await b.ask("GET", "/v1/operations/restart")).data["record"]["failure"] == "it is wet"
+    assert len(a.launched) == 1
+    await b.ask("POST", "/v1/operations/restart/resume", {})
+    assert (len(a.launched), len(b.launched)) == (2, 1)
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        {"kind": "os", "order": {}},
+        {"kind": "restart", "order": {}},
+        {"kind": "restart", "order": {"module": 3}},
+        {"kind": "restart", "order": {"module": "web", "script_": ""}},
+        {"kind": "deploy", "order": {"canary_percent": 90}},
+    ],
+)
+async def test_a_bad_order_begins_nothing(nodes, body):
+    with pytest.raises(BadRequest):
+        await nodes[0].ask("POST", "/v1/operations", body)
+    assert nodes[0].operations.book.records == []
+
+
+async def test_the_log_of_a_deployment_by_the_last_release_still_opens(nodes):
+    a = nodes[0]
+    step = {"step": "done", "text": "version 2 is published", "node": "", "values": {}, "outcome": "done"}
+    (a.folder / "deployments").mkdir()
+    (a.folder / "deployments/001790000000000.txt").write_text("version 2 is published\n")
+    (a.folder / "deployments/001790000000000.steps").write_text(json.dumps(step) + "\n")
+    a.boot()
+    shown = {"deployment": "001790000000000", "steps": [step], "is_running": False}
+    assert (await a.ask("GET", "/v1/deployments/latest")).data == shown
+    assert (await a.ask("GET", "/v1/operations/deploy")).data["steps"] == [step]
