@@ -41,6 +41,7 @@ from farmd.model.rolling import PROBE_S, CanaryData, CheckOutcomes, RollData
 
 if TYPE_CHECKING:
     from farmd.model.answers import (
+        BackupData,
         BusiestClients,
         CatalogueData,
         ClusterVerdict,
@@ -62,6 +63,7 @@ if TYPE_CHECKING:
     from farmd.model.operations import OperationProgress
     from farmd.model.patching import PatchData, PatchJobData
     from farmd.model.refusals import BlockList, BlockResult
+    from farmd.model.restore import RestoreTaskData
     from farmd.model.storydata import StoryData, StoryList
     from farmd.model.sync import SyncData, SyncHistory, SyncJob
     from farmd.model.uploads import UploadedDeploymentData
@@ -578,6 +580,27 @@ class Client:
         `standby`: nothing moves; the other node starts the application on a clone of its replica.
         """
         return self._call("POST", f"/v1/drills/{quote(module, safe='')}", "Operation", {"standby": standby})
+
+    def back_up(self, module: str) -> Answer[BackupData]:
+        """Have this node, the standby of `module`, begin a backup. `module` tells when it has ended."""
+        return self._call("POST", f"{module_path(module)}/backup", "Backup", {})
+
+    def start_restore_task(self, restore: str, task: str, job: dict[str, Any] | None = None) -> Answer[Operation]:
+        """Start a task of the restore named `restore` on this node. The first one needs the `job`."""
+        return self._call("PUT", f"/v1/restores/{quote(restore, safe='')}/{task}", "Operation", {"job": job})
+
+    def restore_task(self, restore: str, task: str) -> Answer[RestoreTaskData]:
+        """Return the state of a task of the restore named `restore` on this node."""
+        return self._call("GET", f"/v1/restores/{quote(restore, safe='')}/{task}", "RestoreTask")
+
+    def await_paths(self, paths: Sequence[str]) -> Answer[Operation]:
+        """Keep the next new modules on this node from starting until the shared `paths` have a version."""
+        return self._call("PUT", "/v1/awaited-paths", "Operation", {"paths": list(paths)})
+
+    def owner_ids(self, users: Sequence[str], groups: Sequence[str]) -> Answer[dict[str, dict[str, int]]]:
+        """Return the ids that those of `users` and `groups` which exist on this node have there."""
+        body = {"users": "\n".join(users), "groups": "\n".join(groups)}
+        return self._call("POST", "/v1/owner-ids", "OwnerIds", body)
 
     def catalogue(self) -> Answer[CatalogueData]:
         """Return the module templates that come with farmd."""

@@ -15,3 +15,7 @@ AUTHORITY = "ca.pem"
 CERTIFICATE, KEY = "server.pem", "server.key"
 NAMED, NAMED_KEY = "console.pem", "console.key"
 """The certificate and key that farm-web shows to callers that ask for a host name (`farmd.web.certificate`)."""
+NEW_NODE = "new-node"
+"""This file is in the state folder from `farmctl join` until all modules have begun on the node.
+
+Each of its lines is a shared path whose first version they wait for."""

@@ -13,6 +13,7 @@ from typing import Any
 from farmd.base.errors import writing
 from farmd.base.files.durable import replace_file
 from farmd.base.phrases import last_line_of
+from farmd.base.places import NEW_NODE
 from farmd.daemon.runtime.controller import Controller
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.restoring import NO_SUCH_RESTORE_TASK
@@ -33,6 +34,7 @@ class RestoreRoutes(Controller):
         self.routes = (
             ApiRoute("/v1/restores/{restore}/{task}", "RestoreTask", self._show, least=AccessRole.ADMIN),
             ApiRoute("/v1/restores/{restore}/{task}", "Operation", self._start, "PUT"),
+            ApiRoute("/v1/awaited-paths", "Operation", self._await_paths, "PUT"),
         )
         self._folder = state_dir / "restores"
         self._launcher = launcher
@@ -50,6 +52,13 @@ class RestoreRoutes(Controller):
                 process = _process(restore, wanted)
                 await self._launcher.detach(process.unit, process.module, [str(folder), task], folder / "errors")
         return Operation(accepted=True, text=f"the task {task} of the restore {restore} runs")
+
+    async def _await_paths(self, *, paths: list[str]) -> Operation:
+        """Keep the modules that the next change adds from starting until these shared paths have a version."""
+        mark = self._folder.with_name(NEW_NODE)
+        with writing(mark, "Make room there"):
+            await asyncio.to_thread(replace_file, mark, "\n".join(map(str, paths)).encode())
+        return Operation(accepted=True, text="new modules wait for their files")
 
     async def _show(self, restore: str, task: str) -> RestoreTaskData:
         """Return whether a task of a restore runs, and its result if it has ended."""
