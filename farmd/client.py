@@ -58,6 +58,7 @@ if TYPE_CHECKING:
         TrafficHistoryData,
     )
     from farmd.model.explanation import Explanation
+    from farmd.model.journal import JournalData
     from farmd.model.mirror_change import MirrorChangeData, MirrorChangePlan
     from farmd.model.module_options import MirrorOptions, ReadyOptions
     from farmd.model.operations import OperationProgress
@@ -526,6 +527,11 @@ class Client:
         """
         query = urlencode({"run": run, "offset": offset})
         return self._call("GET", f"{module_path(name)}/output?{query}", "ModuleOutput")
+
+    def module_journal(self, name: str, after: str = "", lines: int = 200) -> Answer[JournalData]:
+        """Return what a module's units have logged since `after`, the `end` of an answer; else their last `lines`."""
+        query = urlencode({"after": after, "lines": lines})
+        return self._call("GET", f"{module_path(name)}/journal?{query}", "ModuleJournal")
 
     def order_module(self, name: str, verb: str, body: dict[str, Any] | None = None) -> Answer[Operation]:
         """Give a module a command such as `start`, or pass on a script's report (`say`, `resources`)."""

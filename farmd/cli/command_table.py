@@ -38,7 +38,7 @@ EVERY_DAY = {
     "top": "Watch the traffic and health of all services and nodes.",
     "why": "Say why a node was lost, or a module moved or restarted.",
     "events": "Show what happened, newest last.",
-    "logs": "Show farmd's log, or the output of a module's scripts.",
+    "logs": "Show farmd's log, an application's, or a module's.",
     "doctor": "Check whether this node is set up correctly.",
     "drain": "Give NODE no new clients, and wait until it has none left.",
     "undrain": "Give NODE new clients again.",

@@ -14,6 +14,7 @@ from farmd.cli.output import ReaderGone, print_note, say, say_json
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.tools import JOURNALCTL_FAILED, JOURNALCTL_MISSING
 from farmd.findings.catalogue.usage import JOURNAL_IS_LOCAL
+from farmd.model.journal import MOST_LINES
 
 _LINES = 200
 _FOLLOW_S = 0.5
@@ -29,16 +30,22 @@ def logs(
     lines: Annotated[
         int | None,
         typer.Option(
-            "-n", "--lines", metavar="N", min=1, help=f"The last N lines  [default: {_LINES}; of a module, all]"
+            "-n", "--lines", metavar="N", min=1, help=f"The last N lines  [default: {_LINES}; of a script, all]"
         ),
     ] = None,
 ) -> None:
-    """Show farmd's log, or the output of a module's scripts.
+    """Show farmd's log, an application's, or a module's.
 
     Without MODULE: what farmd's services wrote to this node's journal. That works while farmd is
     down. With MODULE: what its last script wrote, and the programs which that script started.
+    Of an application, or a module with timers: what its processes wrote on all nodes, by time.
     `farmctl events` shows what farmd decided.
     """
+    if module is not None and _has_journal(session, module):
+        from farmd.cli.journal import print_journal
+
+        print_journal(session, module, min(lines or _LINES, MOST_LINES), follow=follow)
+        return
     if module is not None:
         _print_output(session, module, follow, lines)
         return
@@ -54,6 +61,12 @@ def logs(
         raise ReaderGone
     if status:
         raise JOURNALCTL_FAILED.error(status=status)
+
+
+def _has_journal(session: Session, module: str) -> bool:
+    """Return whether the log of `module` is the journal of its units. Raises FarmError if there is no such module."""
+    data = session.client().module(module).data
+    return "application" in data or "timers" in data
 
 
 def _print_output(session: Session, module: str, follow: bool, lines: int | None) -> None:

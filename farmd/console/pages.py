@@ -116,7 +116,11 @@ async def service_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress)
     seen = await poller.poll(visit)
     kind, name = ServiceKind(wanted.path["kind"]), wanted.path["name"]
     shown_service = next(
-        (candidate for candidate in services(seen) if candidate.kind is kind and candidate.name == name),
+        (
+            candidate
+            for candidate in services(seen, with_jobs=True)
+            if candidate.kind is kind and candidate.name == name
+        ),
         None,
     )
     if shown_service is None:
@@ -134,6 +138,7 @@ async def service_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress)
         **await _chart_values(poller, visit, seen, wanted, nodes, stories, name),
         "pair": None if replicas is None else servicepage.replica_diagram(seen, shown_service, replicas),
         "data": path_facts(seen) if replicas is None else servicepage.data_facts(seen, shown_service, replicas),
+        "application": servicepage.application(seen, shown_service),
         "rules": rules,
         "in_sync": replicas is not None and replicas.in_sync,
         "is_stopped": is_stopped(seen, name),

@@ -11,6 +11,7 @@ from urllib.parse import quote
 
 from farmd.diagnosis import ClusterDiagnosis, Impact, ProblemCause, ServiceRow, diagnose
 from farmd.model.answers import (
+    ApplicationData,
     EventData,
     FarmStatus,
     GroupShare,
@@ -68,6 +69,11 @@ class Seen:
     def rows(self) -> dict[str, ServiceRow]:
         """Each service's traffic and nodes, by its name."""
         return {row.name: row for row in self.health.rows}
+
+    @cached_property
+    def applications(self) -> dict[str, ApplicationData]:
+        """Each application's hosts, release, workers and timers, by its name."""
+        return {application["name"]: application for application in self.health.applications}
 
     @property
     def farm(self) -> str:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from farmd.compat.stories import completed_story
 from farmd.diagnosis import rules
+from farmd.diagnosis.applications import applications, jobs_modules, whole_services
 from farmd.diagnosis.cluster import AskedCluster, ObservedFinding, read_cluster, view_of
 from farmd.diagnosis.table import ServiceRow, service_table
 from farmd.diagnosis.verdict import HealthJudge, ServiceState, ServiceVerdict
@@ -17,7 +18,7 @@ from farmd.model.storydata import StoryData, with_sentences
 
 if TYPE_CHECKING:
     from farmd.diagnosis.causes import CauseFinder
-    from farmd.model.answers import FarmStatus, ProblemData
+    from farmd.model.answers import ApplicationData, FarmStatus, ProblemData
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,8 +59,18 @@ class ClusterDiagnosis:
 
     @property
     def rows(self) -> list[ServiceRow]:
-        """Each service's state and traffic by node, with the `code` of its gravest cause."""
-        return service_table(self.statuses, self.services, self.causes)
+        """Each service's state and traffic by node, with the `code` of its gravest cause. An application is one."""
+        return service_table(self.statuses, whole_services(self.services, self.jobs_modules), self.causes)
+
+    @property
+    def jobs_modules(self) -> dict[str, str]:
+        """The application of each module that only runs its workers and timers. People see no such module."""
+        return jobs_modules(self.statuses)
+
+    @property
+    def applications(self) -> list[ApplicationData]:
+        """Each application with its hosts, release, workers and timers."""
+        return applications(self.statuses)
 
     def of(self, name: str) -> ServiceVerdict:
         """Return the verdict on the service `name`. A service that no node knows is down."""

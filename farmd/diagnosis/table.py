@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
+from farmd.diagnosis.applications import jobs_modules
 from farmd.diagnosis.cluster import view_of
 from farmd.diagnosis.serving import proxied_requests
 from farmd.diagnosis.verdict import ServiceState, ServiceVerdict
@@ -68,12 +69,14 @@ def service_table(
 ) -> list[ServiceRow]:
     """Return a table row for each service, with its state, gravest cause, and traffic by node."""
     groups = {rule["group"] for rule in view_of(statuses)["rules"]}
+    jobs = jobs_modules(statuses)
     rows = []
     for service in services:
         measured, whole = _traffic(statuses, service.name, has_rules=service.name in groups)
         related = [cause for cause in causes if service.name in cause.services]
         related += [cause for cause in causes if not cause.services and cause.impact is not Impact.WARNING]
-        faults = (cause.code for cause in related if cause.impact in (Impact.DOWN, Impact.AT_RISK))
+        of_jobs = [cause for cause in causes if service.name in map(jobs.get, cause.services)]
+        faults = (cause.code for cause in (*related, *of_jobs) if cause.impact in (Impact.DOWN, Impact.AT_RISK))
         code = "" if service.state is ServiceState.SERVED else next(faults, service.code)
         nodes = list(_node_rows(statuses, service, related, measured, whole))
         rows.append(ServiceRow(service.name, service.state, code, whole, nodes))

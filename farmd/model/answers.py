@@ -14,7 +14,7 @@ from farmd.model.explanation import Explanation, PlanesData, ProofData  # noqa: 
 from farmd.model.measured.proxy import ProxyData
 from farmd.model.refusals import LimitData
 from farmd.model.storydata import StoryData
-from farmd.model.sync import SyncData
+from farmd.model.sync import ReleaseData, SyncData
 
 
 class ErrorData(TypedDict):
@@ -280,6 +280,30 @@ class TimerData(TypedDict):
     """Its job runs on the answering node, which need not be the module's owner any more."""
 
 
+class ApplicationPart(TypedDict):
+    """What a module adds to its application."""
+
+    name: str
+    hosts: list[str]
+    path: str
+    """The shared path of its releases."""
+    jobs_module: str
+    """The module on this node that runs the application's timers and single workers, if that is another one."""
+    workers: dict[str, str]
+    """This module's workers, each with the `resource` of its check."""
+
+
+class ApplicationData(TypedDict):
+    """An application on all nodes."""
+
+    name: str
+    hosts: list[str]
+    release: ReleaseData | None
+    workers: dict[str, list[str]]
+    """The nodes on which each worker runs."""
+    timers: list[TimerData]
+
+
 class ModuleData(TypedDict):
     """kind Module: an application under farmd's care, on the answering node."""
 
@@ -321,6 +345,7 @@ class ModuleData(TypedDict):
     """Only for a single module of mode mirror: a digest of each file that must be the same on its other node."""
     at_boot: NotRequired[str]  # Whether it starts with this server: on, off, or auto, as it was before.
     takeover: NotRequired[str]  # `manual`: only a person moves it to its other node. Else `auto`.
+    application: NotRequired[ApplicationPart]
     timers: NotRequired[list[TimerData]]
     stopping: NotRequired[bool]  # farmd waits for one of its services to stop, within the unit's own time.
 

@@ -20,6 +20,15 @@ class ChangeData(TypedDict):
     """`added`, `removed`, `changed`, `touched` (only its time) or `permissions` (of a directory)."""
 
 
+class ReleaseData(TypedDict):
+    """The version of a shared path that a node has."""
+
+    version: int
+    at: str
+    by: str
+    note: str
+
+
 class SharedPathData(TypedDict):
     """A shared path on one node."""
 
@@ -41,6 +50,8 @@ class SharedPathData(TypedDict):
     cause: str
     """Why this node does not get out of its state, or why `auto` does not publish its changes."""
     is_certbots: bool
+    release: NotRequired[ReleaseData]
+    """More about `version`, if there is one."""
 
 
 class SyncData(TypedDict):

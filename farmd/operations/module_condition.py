@@ -33,6 +33,11 @@ def condition(module: ModuleData) -> str:
     return f"{module['name']} is {state_word(module['state'])} ({module['readiness']}){f': {more}' if more else ''}"
 
 
+def jobs_module_of(data: ModuleData) -> str:
+    """Return the module that runs the jobs of the application whose status is `data`; "" if there is none."""
+    return data["application"]["jobs_module"] if "application" in data else ""
+
+
 def start_failure(module: ModuleData) -> str:
     """Return why the module's application does not start, or "" if it has not failed."""
     return printable(module["trouble"] or (module["waits_for"] if module.get("fails") else ""))

@@ -33,7 +33,7 @@ from farmd.model.answers import ModuleData
 from farmd.model.rolling import DRAIN_S, START_S, ModuleRollOrder
 from farmd.operations import follower
 from farmd.operations.module_change import require_started
-from farmd.operations.module_condition import condition, start_failure
+from farmd.operations.module_condition import condition, jobs_module_of, start_failure
 from farmd.operations.progress import wait_until
 from farmd.operations.switchover import await_arrival, await_follower, primary_of
 
@@ -292,6 +292,11 @@ def _send_module_command(
     data = _wait_for_state(session, module, target, wait_s, ends_early=True) if wait_s else None
     if data is not None and target != "STOP":
         require_started(data)
+    jobs = "" if data is None else jobs_module_of(data)
+    if jobs and (target == "STOP" or session.client().module(jobs).data["wanted"]):
+        jobs_data = _wait_for_state(session, jobs, target, wait_s, ends_early=True)
+        if target != "STOP":
+            require_started(jobs_data)
     session.print_answer(answer, answer.data["text"] if data is None else condition(data))
 
 

@@ -59,7 +59,7 @@ def status(
 
     All nodes are asked, so each shows the same verdict and problems. --json has only what this node says, but its keys
     `healthy`, `unhealthy_because` and `verdicts` are those of the cluster. With a NAME it also has the keys `module`
-    and `mirror`, if this node has one of that name.
+    and `mirror`, if this node has one of that name. `applications` has each one's release, workers and timers.
     """
     if name and name.startswith("/"):
         name = name.rstrip("/")
@@ -139,7 +139,8 @@ def _print_status(session: Session, text: StatusText, *, stream: bool = False) -
     elif "mirror" in details:
         blocks += _mirror_texts(session, [details["mirror"]])
     if session.json:
-        answer = with_json_data(answer, **text.diagnosis.as_data(), **details)
+        applications = {"applications": listed} if (listed := text.diagnosis.applications) else {}
+        answer = with_json_data(answer, **text.diagnosis.as_data(), **applications, **details)
     session.print_answer(answer, "\n\n".join(blocks), stream=stream)
     return details
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from typing import TYPE_CHECKING
 
 from farmd.base.phrases import counted, duration, some_of, state_word
@@ -12,6 +13,8 @@ from farmd.base.terminal import printable
 from farmd.cli.module_text import modules_table, shared_paths_table
 from farmd.cli.output import Style, age, table
 from farmd.diagnosis import ClusterDiagnosis, NodeStanding
+from farmd.diagnosis.applications import timers_of
+from farmd.findings.applications import application_facts, timer_summary
 from farmd.findings.trials import backup_summary, drill_summary, failure_of
 from farmd.model.cluster.nodes import SILENT, MemberState, Role
 from farmd.operations.module_condition import fault_of
@@ -29,7 +32,7 @@ STATE_COLOURS = {
 _FIGURES = ("REQ/s", "BYTE/s", "TIME", "ERR", "CONNECTIONS", "WEIGHT", "SHARE")
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class StatusText:
     """The statuses of all nodes with their diagnosis. `str()` renders them as the output of `farmctl status`."""
 
@@ -49,7 +52,7 @@ class StatusText:
         # A node that was removed hears nobody, but the others have not failed.
         is_member = status["farm"] and not any(problem.get("explains_all") for problem in status["problems"])
         if is_member:
-            blocks += [self._services_table(), self._nodes_table()]
+            blocks += [self._services_table(), self._nodes_table(), *self._application_blocks(), self._timer_lines()]
         blocks += [self._modules_table(is_detailed=self._is_detailed or not is_member), self._mirrors_table()]
         if is_member and self._is_detailed:
             blocks += [self._paths_table(), self._shares_table(), self._rules_table(), self._node_details()]
@@ -63,8 +66,16 @@ class StatusText:
         return self.verbose or self.name is not None
 
     def _is_wanted(self, *names: str) -> bool:
-        """Return whether to show a row about `names`: True if the user named nothing, or a name in `names`."""
-        return self.name is None or self.name in names
+        """Return whether to show a row about `names`: True if the user named nothing, or a name in `names`.
+
+        The name of an application also stands for its jobs module.
+        """
+        return self.name is None or self.name in (*names, *map(self._jobs_modules.get, names))
+
+    @cached_property
+    def _jobs_modules(self) -> Mapping[str, str]:
+        """The application of each module that only runs its workers and timers."""
+        return self.diagnosis.jobs_modules
 
     def _age(self, at: str | None) -> str:
         """Return the time from `at` to this status as text; "" if `at` is None."""
@@ -151,6 +162,25 @@ class StatusText:
                 rows.append([*cells, "" if connections is None else str(connections), duties])
         return self._table(("NODE", "STATE", "SINCE", *["HEARD"] * self.verbose, "CONNECTIONS", "SERVICES"), rows)
 
+    def _application_blocks(self) -> Iterator[str]:
+        """Yield a paragraph for each application, with its hosts, release, workers and timers."""
+        for application in self.diagnosis.applications:
+            name, hosts = application["name"], application["hosts"]
+            if self._is_wanted(name):
+                facts = list(application_facts(application, self.answer.generated_at))
+                width = max(len(label) for label, _ in facts)
+                shown_hosts = ", ".join(hosts) if self._is_detailed else some_of(hosts)
+                head = f"{self.style(name, 'bold')}: {shown_hosts}"
+                yield "\n".join([head, *(f"  {label:<{width}}  {text}" for label, text in facts)])
+
+    def _timer_lines(self) -> str:
+        """Return a line for each timer of a module that is no application's."""
+        lines = []
+        for name in dict.fromkeys(name for name, _, _ in self._placed_modules() if name not in self._jobs_modules):
+            for timer in timers_of(name, self.diagnosis.statuses):
+                lines.append(f"timer {timer['name']} of {name}: {timer_summary(timer, self.answer.generated_at)}")
+        return "\n".join(lines)
+
     def _placed_modules(self) -> list[tuple[str, str, ModuleData | str]]:
         """Return (module name, node, the module's status there) for each module and node to show.
 
@@ -169,13 +199,18 @@ class StatusText:
     def _modules_table(self, *, is_detailed: bool) -> str:
         """Return the table of modules on their nodes; "" if it has no row.
 
-        Unless `is_detailed`, it has only the modules that are not ready, or are faulty, on some node.
+        Unless `is_detailed`, it has only the modules that are not ready, or are faulty, on some node. That
+        always holds for an application's jobs module.
         """
         placed = self._placed_modules()
         troubled = {
             name for name, _, data in placed if isinstance(data, str) or data["readiness"] != "Ready" or fault_of(data)
         }
-        shown = [module for module in placed if is_detailed or module[0] in troubled]
+        shown = [
+            (name, node, data)
+            for name, node, data in placed
+            if name in troubled or name == self.name or (is_detailed and name not in self._jobs_modules)
+        ]
         return modules_table(shown, self.answer.generated_at, self.style, with_steps=False)
 
     def _mirrors_table(self) -> str:

@@ -4,7 +4,8 @@
 from __future__ import annotations
 
 import textwrap
-from collections.abc import Iterator, Sequence
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from rich.text import Text
@@ -15,6 +16,7 @@ from farmd.cli.output import local_clock
 from farmd.cli.top.polling import TopReading
 from farmd.cli.top.table import BARS, TopTable
 from farmd.diagnosis import Impact, NodeRow, ProblemCause, ServiceRow, ServiceState
+from farmd.findings.applications import application_facts
 from farmd.traffic.rates import count_text
 
 _MARKS = {
@@ -47,7 +49,7 @@ def report_lines(reading: TopReading, width: int) -> list[Text]:
     """Return the lines of the whole `reading` without a height limit, for output that is not the live screen."""
     services = _services_by_urgency(reading)
     table = TopTable(services, reading.history, width, 0)
-    rows = [line for service in services for line in table.lines(service, service.nodes)]
+    rows = _table_lines(table, services, {service.name: service.nodes for service in services}, _applications(reading))
     top = [_headline(reading, width), *_problem_lines(reading, width), Text(), _header_bar(table.head(), width)]
     below = _event_lines(reading, width) if reading.clients is None else _client_lines(reading, width)
     return [*top, *rows, *_no_traffic_remarks(reading), Text(), *below]
@@ -71,12 +73,10 @@ def screen_lines(reading: TopReading, choices: TopChoices, width: int, height: i
         top += [*[*_brief_problems(reading, width, most), Text()][:most], _header_bar(table.head(), width)]
         below = _client_lines(reading, width) if choices.shows_clients else _event_lines(reading, width)
         room = max(1, height - len(top) - 1 - min(len(below), height // (3 if choices.shows_clients else 8)))
-        nodes = _visible_nodes(services, choices, room)
+        applications = _applications(reading)
+        nodes = _visible_nodes(services, choices, room - len(applications))
         choices.is_folded = any(len(nodes[service.name]) < len(service.nodes) for service in services)
-        rows = [
-            *(line for service in services for line in table.lines(service, nodes[service.name])),
-            *_no_traffic_remarks(reading),
-        ]
+        rows = [*_table_lines(table, services, nodes, applications), *_no_traffic_remarks(reading)]
     choices.scroll = max(0, min(choices.scroll, len(rows) - room))
     place = f"{choices.scroll + 1}-{choices.scroll + room} of {len(rows)}" if len(rows) > room else ""
     lines = [*top, *[*rows, Text()][choices.scroll : choices.scroll + room], *below, *[Text()] * height][: height - 1]
@@ -105,10 +105,35 @@ def _headline(reading: TopReading, width: int, *, is_old: bool = False) -> Text:
     seen = reading.seen
     badge = ("HEALTHY", "green") if seen.health.is_healthy else ("NOT HEALTHY", "red")
     word, colour = ("NO ANSWER", "red") if is_old else badge
-    states = [f"{len(names)} {state}" for state in ServiceState if (names := seen.health.named(state))]
+    counts = Counter(service.state for service in seen.rows.values())
+    states = [f"{counts[state]} {state}" for state in ServiceState if counts[state]]
     facts = "" if is_old else f"  {len(seen.living)}/{len(seen.nodes)} nodes  {', '.join(states)}"
     left = Text.assemble((f" {word} ", f"black on {colour}"), " ", (_sanitize(seen.farm), "bold"), facts)
     return _justify(left, Text(f"{seen.asked} {local_clock(seen.at)}", "dim"), width)
+
+
+def _table_lines(
+    table: TopTable,
+    services: Sequence[ServiceRow],
+    nodes: Mapping[str, Sequence[NodeRow]],
+    applications: Mapping[str, Text],
+) -> list[Text]:
+    """Return the lines of `services`. Below each stand its `nodes` and its line in `applications`, both by its name."""
+    lines = []
+    for service in services:
+        lines += table.lines(service, nodes[service.name])
+        if service.name in applications:
+            lines.append(applications[service.name])
+    return lines
+
+
+def _applications(reading: TopReading) -> dict[str, Text]:
+    """Return by name a line for each application, with its first host, release, workers and timers."""
+    lines = {}
+    for application in reading.seen.health.applications:
+        facts = (f"{label} {text}" for label, text in application_facts(application, reading.seen.at))
+        lines[application["name"]] = Text("  " + " · ".join([*application["hosts"][:1], *facts]), "dim")
+    return lines
 
 
 def _services_by_urgency(reading: TopReading) -> list[ServiceRow]:

@@ -13,7 +13,7 @@ from enum import StrEnum
 from urllib.parse import quote
 
 from farmd.console.seen import Seen, group_share
-from farmd.console.texts import count, moment, say
+from farmd.console.texts import abbreviated_list, count, moment, say
 from farmd.console.views.replicas import ReplicaPair, mirrors, replica_pair
 from farmd.diagnosis import NodeRow, NodeStanding, ServiceState
 from farmd.model.answers import MemberData, MirrorData, ModuleData, RuleData
@@ -69,10 +69,17 @@ class Service:
         return f"/{self.kind}/{quote(self.name, safe='')}"
 
 
-def services(seen: Seen) -> list[Service]:
-    """List the cluster's services: modules, then groups of rules without a module, then mirrors without one."""
+def services(seen: Seen, *, with_jobs: bool = False) -> list[Service]:
+    """List the cluster's services: modules, then groups of rules without a module, then mirrors without one.
+
+    The module that runs an application's workers and timers is listed only `with_jobs`.
+    """
     modules = seen.module_names()
-    all_services = [Service(ServiceKind.MODULE, name, name, describe_endpoints(seen.rules(name))) for name in modules]
+    hidden = {} if with_jobs else seen.health.jobs_modules
+    all_services = []
+    for name in (module for module in modules if module not in hidden):
+        hosts = abbreviated_list(seen.applications[name]["hosts"]) if name in seen.applications else ""
+        all_services.append(Service(ServiceKind.MODULE, name, name, hosts or describe_endpoints(seen.rules(name))))
     for group in seen.status["groups"]:
         if group not in modules and (rules := seen.rules(group)):
             title = rules[0]["name"] if len(rules) == 1 else rules[0]["vip"]

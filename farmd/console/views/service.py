@@ -23,9 +23,11 @@ from farmd.console.views.overview import (
 from farmd.console.views.replicas import ReplicaPair, mirrors, progress_text, replica_pair
 from farmd.console.views.shared_paths import files_statement
 from farmd.diagnosis import NodeStanding, ServiceState, ServiceVerdict
+from farmd.diagnosis.applications import timers_of, whole_services
 from farmd.diagnosis.serving import is_about_rule
+from farmd.findings.applications import application_facts, timer_summary
 from farmd.findings.trials import backup_summary, drill_summary, failure_of
-from farmd.model.answers import CheckData
+from farmd.model.answers import CheckData, ProblemData
 from farmd.model.cluster.nodes import SILENT
 from farmd.model.explanation import Explanation
 from farmd.model.runtime.callers import AccessRole
@@ -40,7 +42,8 @@ def answers(seen: Seen, service: Service) -> list[Statement]:
         first = Statement("ready", "warn", say("data.nobody_yet"), say("data.nobody_yet_detail"))
         return [first, Statement("next", "", say("data.whose", name=service.title), say("data.whose_detail"))]
     cells = slabs(seen, service)
-    health = seen.health.of(service.name)
+    whole = whole_services(seen.health.services, seen.health.jobs_modules)
+    health = next((verdict for verdict in whole if verdict.name == service.name), seen.health.of(service.name))
     return [_serving_statement(seen, health, cells), _data_statement(seen, service), _next_step(seen, service, health)]
 
 
@@ -64,7 +67,8 @@ def _serving_statement(seen: Seen, health: ServiceVerdict, cells: dict[str, Slab
         detail = say("module.serving_detail") if seen.rules(health.name) else ""
     if health.state is ServiceState.AT_RISK:
         return Statement("served", "warn", says, say("module.serving_at_risk", why=health.why))
-    if slow := [row.node for row in seen.rows[health.name].nodes if row.state is NodeStanding.SLOW]:
+    rows = seen.rows[health.name].nodes if health.name in seen.rows else ()
+    if slow := [row.node for row in rows if row.state is NodeStanding.SLOW]:
         return Statement("served", "warn", says, say("module.serving_slowly", nodes=abbreviated_list(slow)))
     return Statement("served", "good", says, detail)
 
@@ -100,7 +104,7 @@ def _next_step(seen: Seen, service: Service, health: ServiceVerdict) -> Statemen
             detail = say("module.by_hand")
         return Statement("next", "", say("nodepage.switch_on", node=replicas.silent), detail)
     for node, problem in urgent_problems(seen):
-        if problem.get("module") == service.name or any(
+        if service.name in _owners(seen, problem) or any(
             is_about_rule(problem, rule) for rule in seen.rules(service.name)
         ):
             return repair_statement(seen, node, problem, service.href)
@@ -116,6 +120,12 @@ def _next_step(seen: Seen, service: Service, health: ServiceVerdict) -> Statemen
             return repair_statement(seen, node, problem, service.href)
     detail = no_spare_vote(seen) if is_tight else _outlook(seen, service, replicas)
     return Statement("done", "", say("overview.nothing_to_do"), detail)
+
+
+def _owners(seen: Seen, problem: ProblemData) -> tuple[str, str]:
+    """Return the module that `problem` is about, and the application whose jobs that module runs; "" for none."""
+    module = problem.get("module", "")
+    return module, seen.health.jobs_modules.get(module, "")
 
 
 def _outlook(seen: Seen, service: Service, replicas: ReplicaPair | None) -> str:
@@ -179,6 +189,14 @@ def data_facts(seen: Seen, service: Service, replicas: ReplicaPair) -> list[tupl
     )
     facts.append((say("data.states"), ", ".join(state_texts)))
     return [*facts, (say("data.generation"), report["generation"])] if "generation" in report else facts
+
+
+def application(seen: Seen, service: Service) -> list[tuple[str, str]]:
+    """Return (label, text) pairs about an application's hosts, release, workers and timers; of a module, its timers."""
+    if (data := seen.applications.get(service.name)) is not None:
+        return [("hosts", ", ".join(data["hosts"])), *application_facts(data, seen.at)]
+    timers = timers_of(service.name, seen.health.statuses)
+    return [(f"timer {timer['name']}", timer_summary(timer, seen.at)) for timer in timers]
 
 
 def node_rows(seen: Seen, service: Service, role: AccessRole) -> list[dict[str, Any]]:

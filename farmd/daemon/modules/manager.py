@@ -10,12 +10,13 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from farmd.base.errors import FarmError
+from farmd.apps import layout
+from farmd.base.errors import FarmError, Refused
 from farmd.base.privacy import with_private_query
 from farmd.checks.sharing import SharedCommands
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.pair import mirror_of
-from farmd.config.module.values import BootPolicy, OtherModule
+from farmd.config.module.values import ApplicationMark, BootPolicy, OtherModule
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules.agents import OcfAgents
 from farmd.daemon.modules.all_nodes import AllNodes
@@ -26,7 +27,7 @@ from farmd.daemon.modules.pair_clients import clients_here
 from farmd.daemon.modules.remote_resources import RemoteResources, remote_names
 from farmd.daemon.modules.removed import RemovedMirrors
 from farmd.daemon.modules.shares import ModuleShares
-from farmd.daemon.modules.status import DecisionLog, data_of, module_findings
+from farmd.daemon.modules.status import DecisionLog, application_part, data_of, module_findings
 from farmd.daemon.modules.timers import ModuleTimers
 from farmd.daemon.modules.trial import StandbyTrial
 from farmd.daemon.network.local_routes import LocalRoutes
@@ -461,11 +462,26 @@ class ModuleManager(Controller):
 
         `cause` is empty for a person's command; a stop or restart with a `cause` counts as a failure. `accept` and
         `force` apply only to the promotion `prim`: `accept` names the loss of data that the user accepts, and with
-        `force` an empty replica may replace the peer's files.
+        `force` an empty replica may replace the peer's files. A person's command to an application also goes to its
+        jobs module.
         """
         supervisor = self.supervisor(name)
         if verb in _PAIR_COMMANDS:
             return await self._command_pair(name, verb, cause, accept, force=force)
+        outcome = await self._command_one(supervisor, verb, cause)
+        if not cause and (jobs := self._jobs_of(name)):
+            with suppress(Refused):  # The jobs are stopped here, or not in force yet.
+                await self._command_one(self.supervisors[jobs], verb, cause)
+        return outcome
+
+    def _jobs_of(self, name: str) -> str:
+        """Return this node's module with the workers and timers of the application `name`; "" if there is none."""
+        jobs = self.supervisors.get(layout.jobs_module(name))
+        return jobs.config.name if jobs and jobs.config.application == ApplicationMark(name) else ""
+
+    async def _command_one(self, supervisor: ModuleSupervisor, verb: str, cause: str) -> Operation:
+        """Carry out `command` for the module of `supervisor` alone. `verb` is none for mirrors. Raises FarmError."""
+        name = supervisor.config.name
         if verb in _SWITCHES:
             self.emit_about(name, f"module.{verb}", _SWITCHES[verb])
             switch, _, policy = verb.partition("-")
@@ -530,6 +546,8 @@ class ModuleManager(Controller):
         data = data_of(supervisor, self._decisions.of(supervisor.config.name))
         if supervisor.config.name in self._early:
             data["waits_for"] = NOT_IN_FORCE
+        if application := supervisor.config.application:
+            data["application"] = application_part(supervisor.config, application.name, self._jobs_of(data["name"]))
         if supervisor.config.timers:
             data["timers"] = self.timers.data_of(supervisor.config.name)
         if (trial := self._trials.get(supervisor.config.name)) is not None:

@@ -16,6 +16,7 @@ from farmd.base.terminal import printable_line
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.modules import plan as module_plan
 from farmd.daemon.modules.footprint import InstallationData, installation
+from farmd.daemon.modules.journal import module_journal
 from farmd.daemon.modules.manager import ModuleManager
 from farmd.daemon.modules.owners import ParentsData, ids_here, parents_here
 from farmd.daemon.modules.requests import CommandBody, DirectoriesBody, OwnerNamesBody
@@ -173,6 +174,7 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
 
     return (
         ApiRoute("/v1/modules/{module}/output", "ModuleOutput", output, least=ADMIN),
+        ApiRoute("/v1/modules/{module}/journal", "ModuleJournal", partial(module_journal, host), least=ADMIN),
         ApiRoute("/v1/checks", "CheckOutcomes", run_checks, "POST", CONTROL, is_command=False),
         ApiRoute("/v1/catalogue", "ModuleCatalogue", partial(_catalogue, host)),
         ApiRoute("/v1/catalogue/{module}", "ModulePlan", plan, "POST", is_command=False),

@@ -8,8 +8,9 @@ import time
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
+from farmd.apps import layout
 from farmd.base.phrases import duration, state_word
-from farmd.config.module.values import ModuleMode
+from farmd.config.module.values import CheckKind, ModuleConfig, ModuleMode
 from farmd.daemon.runtime.events import KEEP, EventLog
 from farmd.findings.catalogue.backups import (
     BACKUP_FAILED,
@@ -41,7 +42,7 @@ from farmd.findings.catalogue.modules import (
 from farmd.findings.catalogue.trials import STANDBY_NOT_TRIED, STANDBY_WOULD_NOT_SERVE
 from farmd.findings.finding import Finding
 from farmd.findings.trials import failure_of
-from farmd.model.answers import CheckData, DecisionData, EventData, ModuleData, TrialData
+from farmd.model.answers import ApplicationPart, CheckData, DecisionData, EventData, ModuleData, TrialData
 from farmd.model.runtime.resources import ResourceState
 from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.supervisor import ModuleSupervisor
@@ -89,6 +90,19 @@ def data_of(supervisor: ModuleSupervisor, decided: list[DecisionData]) -> Module
         at_boot=supervisor.at_boot,
         stopping=supervisor.is_stopping,
         takeover="manual" if config.pair and not config.pair.by_itself else "auto",
+    )
+
+
+def application_part(module: ModuleConfig, name: str, jobs_module: str) -> ApplicationPart:
+    """Return what `module` adds to the application `name`, whose other module is `jobs_module`, or "" for none."""
+    prefix = layout.unit(name, "worker-")
+    checks = (check for check in module.checks if check.kind is CheckKind.SERVICE and check.target.startswith(prefix))
+    return ApplicationPart(
+        name=name,
+        hosts=list(module.site.hosts) if module.site else [],
+        path=str(layout.folder(name)),
+        jobs_module=jobs_module,
+        workers={check.target.removeprefix(prefix): check.resource for check in checks},
     )
 
 

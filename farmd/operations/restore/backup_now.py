@@ -39,7 +39,9 @@ def back_up_now(cluster: Clients, module: ModuleConfig) -> Steps[None]:
         cause = backup["failure"] or "it was cut off, as by a failover or a restart of farmd"
         raise restoring.BACKUP_NOT_MADE.error(module=name, cause=cause, standby=standby)
     text = f"{name} is backed up, with the data of {backup['at']}"
-    yield Progress("done", text, standby, outcome="done", kind="result", answer=envelope("Backup", backup, node=standby))
+    yield Progress(
+        "done", text, standby, outcome="done", kind="result", answer=envelope("Backup", backup, node=standby)
+    )
 
 
 def _standby(cluster: Clients, module: str, nodes: tuple[str, ...]) -> str:

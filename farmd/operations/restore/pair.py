@@ -62,7 +62,9 @@ def wait_for_standby(cluster: Clients, module: str, standby: str) -> Steps[None]
             return is_second and bool(node_state.mirror.get("in_sync"))
         return False
 
-    if (yield from wait(is_ready, _STANDBY_S, what=f"the standby {standby}", why=lambda: f": {state}", every_s=_POLL_S)):
+    if (
+        yield from wait(is_ready, _STANDBY_S, what=f"the standby {standby}", why=lambda: f": {state}", every_s=_POLL_S)
+    ):
         yield Progress("standby", f"{standby} has the restored data, too", standby)
     else:
         text = f"{standby} cannot take over yet: {state}. See `farmctl status {module}`"

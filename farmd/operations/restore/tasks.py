@@ -77,7 +77,9 @@ def job_of(module: ModuleConfig, backup: str = "", other_names: Mapping[str, str
     )
 
 
-def run_task(cluster: Clients, restore: NodeRestore, task: RestoreTask, job: RestoreJob | None = None) -> Steps[RestoreOutcome]:
+def run_task(
+    cluster: Clients, restore: NodeRestore, task: RestoreTask, job: RestoreJob | None = None
+) -> Steps[RestoreOutcome]:
     """Have the restore's node carry out `task`, unless it has done so, and return the outcome. Raises FarmError.
 
     The first task needs the `job`, which the node keeps. A task that was cut off, as by a reboot, is started again.
