@@ -214,7 +214,7 @@ def test_chromium_and_its_streams_go_through_a_release_and_back(site):
 def test_the_nodes_go_back_in_turn_when_the_operation_is_killed(site):
     before = served(site, "node")
     with nobody_fails(site):
-        kill = "systemctl kill --signal=KILL farm-deploy"
+        kill = "systemctl kill --signal=KILL farm-operation"
         assert timed(site, disturbed(stage(site, "node")[1], kill, LAST_TURN)).returncode == 1
         assert "has ended without a result" in " ".join(site.run("node1", f"cat {SAID}").split())
         wait_until_back(site, "node", before)
@@ -225,7 +225,7 @@ def test_no_client_gets_a_release_whose_operation_dies_during_a_long_migration(s
     migration = f'[[release]]\npath = "/var/www/php"\nuser = "www-data"\nmigrate_command = "{command}"\n'
     before = served(site, "php")
     with module_with(site, lambda text: f"{text}\n{migration}"), nobody_fails(site) as crowd:
-        kill = "systemctl kill --signal=KILL farm-deploy"
+        kill = "systemctl kill --signal=KILL farm-operation"
         assert timed(site, disturbed(stage(site, "php")[1], kill, "began")).returncode == 1
         wait_until_back(site, "php", before)
     assert {view.release for view in crowd.all_views() if view.text == "php"} == before
@@ -268,6 +268,56 @@ def test_a_migration_runs_once_and_its_failure_stops_the_deployment(site, comman
 
     assert "does not undo" in timed(site, "farmctl sync rollback").stderr
     assert (on_all("/var/tmp/migrated"), served(site, "node")) == ([name], {before})
+
+
+def begin_in_background(site, command, until):
+    """Give `command` on node1, and return when it has said `until`."""
+    site.run("node1", f": >{SAID}; {command} >{SAID} 2>&1 &")
+    said = site.lab.server("node1").path(SAID)
+    site.farm.wait(f"it says {until}", lambda: until in said.read_text(), seconds=200)
+
+
+def test_another_node_names_follows_and_aborts_a_deployment(site):
+    before = served(site, "node")
+    with nobody_fails(site):
+        begin_in_background(site, f"{stage(site, 'node')[1]} --canary 20 --canary-time 500", "% of the clients")
+        for node in site.nodes:
+            assert [(entry["kind"], entry["leader"]) for entry in site.farm.status(node)["operations"]] == [
+                ("deploy", "node1")
+            ]
+        assert "farmctl deploy --attach" in " ".join(site.run("node2", "farmctl status").split())
+        aborted = timed(site, "farmctl deploy --abort", "node3")
+        assert (aborted.returncode, "is aborted" in aborted.stdout) == (0, True)
+        followed = timed(site, "farmctl deploy --attach", "node2")
+        assert (followed.returncode, "has its old files again" in followed.stderr) == (130, True)
+        wait_until_back(site, "node", before)
+    assert [site.farm.status(node)["operations"] for node in site.nodes] == [[], [], []]
+
+
+def test_a_module_edit_is_refused_during_a_deployment_and_works_after_it(site):
+    edit = "EDITOR='sed -i $a#edited' farmctl --json module edit nginx"
+    before = site.run("node2", f"cat {MODULE_TOML}")
+    name, deploy = stage(site, "node")
+    begin_in_background(site, deploy, "node 1 of 3")
+    refused = timed(site, edit, "node2")
+    assert json.loads(refused.stderr.splitlines()[-1])["data"]["finding"] == "roll-busy"
+    assert site.run("node2", f"cat {MODULE_TOML}") == before
+    assert timed(site, "farmctl deploy --attach", "node3").returncode == 0
+    assert served(site, "node") == {name}
+    assert timed(site, edit, "node2").returncode == 0
+    assert site.run("node3", f"cat {MODULE_TOML}").endswith("#edited\n")
+
+
+def test_a_rolling_restart_goes_on_after_its_leaders_reboot(site):
+    begin_in_background(site, "farmctl module restart nginx --node all", "node 2 of 3")
+    site.run("node1", "systemctl kill --signal=STOP farm-operation")  # Else it would end before the shutdown.
+    site.lab.server("node1").reboot()
+    site.farm.wait(
+        "it goes on", lambda: site.lab.api("node3").operation("restart").data["record"]["run"] > 1, seconds=120
+    )
+    followed = timed(site, "farmctl module restart nginx --attach", "node3")
+    assert (followed.returncode, "was restarted on node2, node3 and node1" in followed.stderr) == (0, True)
+    assert "node2: lets its requests end" not in followed.stderr, "it was done before the reboot"
 
 
 def test_a_power_cut_of_the_deploying_node_fails_only_its_own_requests(site):

@@ -7,7 +7,7 @@ from pathlib import Path
 from farmd import install
 
 FOLDER = Path(install.__file__).parent
-TRANSIENT = ("farm-deploy", "farm-patch", "farm-patch-job", "farm-removal", "farm-restart", "farm-upgrade-all")
+TRANSIENT = ("farm-operation", "farm-patch-job", "farm-upgrade")
 RESTARTED = """
 our %nrconf;
 do(shift) // die $@;
