@@ -11,12 +11,14 @@ from __future__ import annotations
 from pathlib import Path
 
 from farmd.base.places import DEFAULT_STATE_DIR
+from farmd.config.app.values import APPS_FOLDER, release_folder
 
-ROOT = Path("/srv/farm")
+ROOT = APPS_FOLDER
+REMOVED = ROOT / ".removed"
+"""Keeps the folders of removed applications."""
+UNITS = Path("/run/systemd/system")
 PORTS = range(20000, 21000)
-"""farmd gives each application one of these. They are below the kernel's ephemeral ports."""
-PROXY_MODULE = "proxy"
-"""The name of the proxy that a first deployment makes."""
+"""Each application gets an even one, and the next for its static files. They are below the kernel's ephemeral ports."""
 UNIT_PREFIX = "farm-app-"
 
 
@@ -32,7 +34,7 @@ def top_folder(name: str) -> Path:
 
 def folder(name: str) -> Path:
     """Return the folder of the application's live release, which is its shared path."""
-    return top_folder(name) / "release"
+    return release_folder(name)
 
 
 def home(name: str) -> Path:
@@ -58,6 +60,21 @@ def unit(name: str, process: str) -> str:
     return f"{UNIT_PREFIX}{name}@{process}"
 
 
+def command_unit(name: str) -> str:
+    """Return the transient unit in which the application's `prepare` or `migrate` runs."""
+    return f"{UNIT_PREFIX}{name}.command.service"
+
+
 def health_file(name: str) -> Path:
     """Return the file in which the running web process has noted the host and the page for its health check."""
     return Path("/run", f"{UNIT_PREFIX}{name}", "health")
+
+
+def prepared_mark(name: str) -> Path:
+    """Return the file that exists once `prepare` has succeeded for a release on this node."""
+    return top_folder(name) / "prepared"
+
+
+def template_file(name: str) -> Path:
+    """Return the path of the template of the application's units. farmd writes it anew after each boot."""
+    return UNITS / f"{unit(name, '')}.service"

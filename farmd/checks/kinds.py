@@ -5,10 +5,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import replace
 from ipaddress import ip_address
 
+from farmd.apps import layout
 from farmd.base.privacy import with_private_query
 from farmd.checks.address import AddressCheck
+from farmd.checks.application import NamedPageCheck, PreparedCheck
 from farmd.checks.dns import DnsCheck
 from farmd.checks.http import HttpCheck
 from farmd.checks.interface import InterfaceCheck
@@ -74,6 +77,12 @@ def _http(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
         # The proxies send their requests to a node's own address, not to the VIP.
         return around.reached(THIS_NODE if check.entry and host not in LOOPBACK_HOSTS else host)
 
+    def make_check(host: str, page: str) -> ModuleProbe:
+        """Build the probe for the `page` of `host` that the application's release names."""
+        return _http(replace(check, target=check.target.removesuffix("/") + page, host=host, application=""), around)
+
+    if check.application:
+        return NamedPageCheck(layout.health_file(check.application), make_check)
     limits = (check.slow_s, check.certificate_s)
     return HttpCheck(check.target, check.status, check.text, *limits, reached, host=check.host, entry=check.entry)
 
@@ -99,4 +108,5 @@ _MAKERS: dict[CheckKind, Callable[[ModuleCheck, CheckContext], ModuleProbe]] = {
     CheckKind.MODULE: lambda check, around: ModuleStateCheck(check.target, around.module_state),
     CheckKind.DNS: _dns,
     CheckKind.COMMAND: CommandCheck,
+    CheckKind.APPLICATION: lambda check, _: PreparedCheck(check.target),
 }

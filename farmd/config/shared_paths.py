@@ -49,6 +49,8 @@ class SharedPath:
     """The two nodes of its module, in mode `mirror`. Empty: all nodes."""
     releases: tuple[ReleaseCommands, ...] = ()
     """The `[[release]]` tables of its module whose folders lie in this path."""
+    application: str = ""
+    """The application from a `farm-app.toml` whose releases it holds. Only deployments fill such a path."""
 
 
 def shared_errors(

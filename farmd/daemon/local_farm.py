@@ -34,6 +34,7 @@ from farmd.daemon.membership.tiebreaker import StoreChange, TiebreakerController
 from farmd.daemon.mirrors.register_monitor import RegisterMonitor
 from farmd.daemon.mirrors.registers import Registers, prepare_mirror_keys
 from farmd.daemon.modules import routes as module_routes
+from farmd.daemon.modules.applications import ApplicationUnits
 from farmd.daemon.modules.fence import ApplicationFence
 from farmd.daemon.modules.manager import ModuleManager
 from farmd.daemon.modules.proxied_turn import ProxiedTurn
@@ -176,6 +177,7 @@ class LocalFarm:
             )
         supervisors, holder = self._modules.supervisors, rolling.holder if rolling else lambda: ""
         daemon.add(ApplicationSecrets(config, engine, self._eligibility, nodes, supervisors, holder, emit))
+        daemon.add(ApplicationUnits(config, emit))
         daemon.add(SharedPaths(config, configs.current.ring, engine, self._eligibility, daemon))
         if registers is not None:
             daemon.add(registers)

@@ -364,17 +364,17 @@ async def last_words(invocation: str) -> str:
 
     `invocation` is systemd's id of the service's run. The line is cut to 200 characters.
     """
-    written = await _journal_tail(invocation, 30)
+    written = await journal_tail(invocation, 30)
     cause = next(filter(_NAMES_A_CAUSE.search, written.splitlines()), "")
     return private(cause.strip()[:_MOST_CHARACTERS])
 
 
 async def last_line(invocation: str) -> str:
     """Return the last line that a service logged in its run `invocation`; "" if it logged nothing."""
-    return (await _journal_tail(invocation, 1)).strip()
+    return (await journal_tail(invocation, 1)).strip()
 
 
-async def _journal_tail(invocation: str, lines: int) -> str:
+async def journal_tail(invocation: str, lines: int) -> str:
     """Return the last `lines` lines that a service itself logged in its run `invocation`."""
     match = f"_SYSTEMD_INVOCATION_ID={invocation}"
     end = await command.run(
@@ -404,14 +404,31 @@ async def end_override(unit: str) -> None:
 
     Raises KernelError.
     """
-    path = _drop_in(unit)
+    await remove_unit(_drop_in(unit))
+
+
+async def write_units(texts: Mapping[Path, str]) -> None:
+    """Write unit files, by their paths below /run, and reload systemd if any has changed. Raises KernelError."""
+    changed = [await asyncio.to_thread(_write_if_changed, path, text) for path, text in texts.items()]
+    if any(changed):
+        await _systemctl("daemon-reload")
+
+
+async def remove_unit(path: Path) -> None:
+    """Remove farmd's unit file or drop-in `path`, if it exists, and then reload systemd. Raises KernelError."""
     try:
-        path.unlink()
+        await asyncio.to_thread(path.unlink)
     except FileNotFoundError:
         return
     except OSError as error:
         raise DROP_IN_NOT_DELETED.error(path=path, cause=reason(error)) from error
     await _systemctl("daemon-reload")
+
+
+async def stop_and_forget(pattern: str, timeout_s: float) -> None:
+    """Stop all units that match `pattern`, and clear their failures. Raises FarmError."""
+    await _systemctl("stop", "--", pattern, timeout_s=timeout_s)
+    await _systemctl("reset-failed", "--", pattern, checked=False)
 
 
 def _drop_in(unit: str) -> Path:

@@ -38,11 +38,7 @@ def unpack(stream: IO[bytes]) -> tuple[Path, str]:
 
     `tar c build` begins with the folder that holds all the rest. That is the release, as with `tar -C build -c .`.
     """
-    above = os.environ.get("TMPDIR") or "/var/tmp"  # /tmp may be in memory.
-    try:
-        top = Path(tempfile.mkdtemp(prefix=_PREFIX, dir=above)).resolve()
-    except OSError as error:
-        raise ARCHIVE_NOT_UNPACKED.error(folder=above, cause=reason(error)) from error
+    top = make_private_folder()
     try:
         (files := top / "files").mkdir()
         with closing(read_entries(stream, top)) as entries:
@@ -50,9 +46,18 @@ def unpack(stream: IO[bytes]) -> tuple[Path, str]:
     except BaseException as error:
         shutil.rmtree(top, ignore_errors=True)
         if isinstance(error, OSError):
-            raise ARCHIVE_NOT_UNPACKED.error(folder=above, cause=reason(error)) from error
+            raise ARCHIVE_NOT_UNPACKED.error(folder=top.parent, cause=reason(error)) from error
         raise
     return files / inner, inner
+
+
+def make_private_folder() -> Path:
+    """Make a temporary folder for a release, which `remove_unpacked` deletes by any path below it. Raises FarmError."""
+    above = os.environ.get("TMPDIR") or "/var/tmp"  # /tmp may be in memory.
+    try:
+        return Path(tempfile.mkdtemp(prefix=_PREFIX, dir=above)).resolve()
+    except OSError as error:
+        raise ARCHIVE_NOT_UNPACKED.error(folder=above, cause=reason(error)) from error
 
 
 def remove_unpacked(release: str) -> None:

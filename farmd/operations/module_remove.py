@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from farmd.apps.translation import application_of
 from farmd.base.errors import FarmError
 from farmd.client import Client
 from farmd.config.module import store
@@ -14,6 +15,7 @@ from farmd.config.module.store import previous_version
 from farmd.findings.catalogue.operations import MODULE_FOLDER_MISSING, MODULE_NOT_STOPPED, REMOVAL_LACKS_QUORUM
 from farmd.model.answers import MemberData
 from farmd.model.cluster.nodes import SILENT
+from farmd.operations.apps.modules import remove_application
 from farmd.operations.change import commit, patient_client
 from farmd.operations.clients import Clients
 from farmd.operations.module_advice import advice_after_removal, server_with_data
@@ -44,6 +46,10 @@ def remove_module(cluster: Clients, config: Path, module: str, operator: Operato
     preview = client.compare_configuration(module=module).data
     if not preview["difference"]:  # The module was never applied, so there is nothing to stop.
         yield from _remove_here(cluster, config, module, "")
+        return
+    if application_of(client.configuration().data["modules"].get(module, "")):
+        refuse_without_majority(module, client.status().data["members"])
+        yield from remove_application(cluster, module, operator)
         return
     if not (folder := config.absolute().parent / "modules" / module).is_dir():
         raise MODULE_FOLDER_MISSING.error(module=module, folder=folder)

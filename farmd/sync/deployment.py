@@ -7,14 +7,21 @@ import grp
 import os
 import pwd
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 from farmd.base.errors import reason
 from farmd.base.files.links import real_path
 from farmd.config.shared_paths import overlap
 from farmd.findings.catalogue.releases import NO_SUCH_OWNER
-from farmd.findings.catalogue.sync import DEPLOY_BEFORE_SYNC, NOT_A_RELEASE, NOT_SHARED, SYNC_PATH_UNFIT
-from farmd.sync import trees
+from farmd.findings.catalogue.sync import (
+    DEPLOY_BEFORE_SYNC,
+    NO_SUCH_VERSION,
+    NOT_A_RELEASE,
+    NOT_SHARED,
+    SYNC_PATH_UNFIT,
+)
+from farmd.sync import application, trees
 from farmd.sync.agent_calls import SyncRequest
 from farmd.sync.changes import Changes
 from farmd.sync.coordinator import LOCK_S, CommitCoordinator, NodeStep
@@ -22,6 +29,7 @@ from farmd.sync.in_use import below
 from farmd.sync.manifest import Manifest
 from farmd.sync.node import SharedTree, SyncNode, SyncWork
 from farmd.sync.publication import report_changes
+from farmd.sync.recording import TreeRecorder
 from farmd.sync.turns import SteeredTurns
 
 
@@ -52,10 +60,54 @@ class ReleaseJob:
             manifest, changes = self._record_release()
             if changes:
                 version = nodes.next_release(self._tree, changes, [self._site])
+                if self._tree.config.application:
+                    with self._node.failing(self._tree.path):
+                        version = replace(version, has_migration=application.has_migration(manifest))
                 nodes.transaction.take(self._tree, version, manifest, self._site)
                 nodes.offer(self._tree, version, manifest, self._site)
             if nodes.prepare():
                 self.turns.follow(nodes, nodes.run_checks())
+
+    def clear(self) -> None:
+        """Publish an empty version of an application's path, to which its first deployment can go back.
+
+        That also ends the releases of an earlier application of the same name.
+        """
+        node, nodes, tree = self._node, self._all, self._application_tree()
+        with nodes.locked():
+            node.refresh(tree, scan=True)
+            with node.failing(tree.path):
+                tree.live.locate()
+            manifest = nodes.transaction.record(tree, tree.live.real, TreeRecorder.empty)
+            version = nodes.next_version(tree, {}, [""])
+            nodes.transaction.take(tree, version, manifest, "")
+            nodes.offer(tree, version, manifest, "")
+            nodes.prepare()
+            nodes.conclude(nodes.commit())
+
+    def describe(self) -> None:
+        """Report the `farm-app.toml` of the requested version of an application, or of its current one for 0.
+
+        The text is "" if that version has no such file, or there is no version at all.
+        """
+        node, tree, number = self._node, self._application_tree(), self._request.version
+        with node.locked(SyncWork.LOOKING, LOCK_S):
+            node.tidy(tree)
+            self._all.is_stale(tree)
+            record = node.ledger[tree.path]
+            versions = [version for version in record.history if number in (0, version.number)]
+            if number and not versions:
+                raise NO_SUCH_VERSION.error(version=number, previous=False, path=tree.path, me=node.me)
+            with node.failing(tree.path):
+                text = application.app_text(tree.store.manifest(record, versions[-1])) if versions else ""
+        self._all.report("app-file", text=text)
+
+    def _application_tree(self) -> SharedTree:
+        """Return the requested tree. Raises FarmError unless it is an application's."""
+        if not self._tree.config.application:
+            known = [tree.path for tree in self._node.trees.values() if tree.config.application]
+            raise NOT_SHARED.error(path=self._tree.path, known=known)
+        return self._tree
 
     def _record_release(self) -> tuple[Manifest, Changes]:
         """Record the source folder as the next version, and return its manifest and its changes
@@ -66,7 +118,7 @@ class ReleaseJob:
         node.refresh(tree, scan=tree.live.is_blind)
         if (base := node.current(tree)) is None:
             raise DEPLOY_BEFORE_SYNC.error(path=tree.path)
-        if loss := tree.live.loss(node.ledger[tree.path]):
+        if (loss := tree.live.loss(node.ledger[tree.path])) and not tree.config.application:
             raise SYNC_PATH_UNFIT.error(path=tree.path, state=loss, me=node.me)
         with node.failing(tree.path):
             source = self._source()

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from typing import TypedDict
 
@@ -57,6 +57,14 @@ class SyncGate:
         """
         away_ns = max(self.away_ns, status["away_ns"])
         self.last_status, self.away_ns = status, 0 if status["sure_ns"] > away_ns else away_ns
+
+    def without(self, paths: Collection[str]) -> SyncGate:
+        """Return the gate for clients that do not need the shared `paths`, which are other applications'."""
+        if self.last_status is None or not paths:
+            return self
+        status = self.last_status.copy()
+        status["paths"] = [path for path in status["paths"] if path["path"] not in paths]
+        return SyncGate(self.away_ns, status)
 
     @property
     def is_closed(self) -> bool:

@@ -8,6 +8,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+from farmd.apps.account import make_account
 from farmd.base.files.links import open_folder, real_path
 from farmd.base.files.mount_table import MountTable
 from farmd.config.shared_paths import PROXY_SETTINGS_FILE, SharedPath
@@ -52,7 +53,12 @@ class LiveDirectory:
         self._units: set[str] = set()
 
     def locate(self) -> None:
-        """Resolve the symbolic links to the live directory into `real`, and create the directory if it is missing."""
+        """Resolve the symbolic links to the live directory into `real`, and create the directory if it is missing.
+
+        For an application, that includes its user.
+        """
+        if self.config.application:
+            make_account(self.config.application)
         self.real = real_path(self.place)
         os.close(open_folder(self.real, make=True))
 
@@ -76,6 +82,10 @@ class LiveDirectory:
         return "" if record.is_empty or trees.has_entries(self.place, self.patterns) else "empty"
 
     # -- what was changed here --------------------------------------------------------------------------------------
+
+    def is_cache(self, name: str) -> bool:
+        """Return whether `name` is compiled code of an application, which a release may drop without a trace."""
+        return bool(self.config.application) and "__pycache__" in name.split("/")
 
     def refresh(self, version: Manifest, since_ns: int, *, scan: bool = False, after_switch: bool = False) -> None:
         """Update `local`, the directory's differences from `version`, to which it was equal at `since_ns`.
@@ -120,7 +130,8 @@ class LiveDirectory:
         self.close()
         self.real = real_path(self.place)
         status = os.stat(self.real)
-        self._watch = TreeWatch(self.real, self.patterns)
+        # Nobody publishes an application's local changes, and its node_modules would take thousands of watches.
+        self._watch = TreeWatch(self.real, self.patterns, is_blind=bool(self.config.application))
         local = compare(version, self.real, None, self.patterns, since_ns)
         if local != self.local:
             self.local, self.changed_s = local, time.monotonic()

@@ -22,6 +22,7 @@ from farmd.findings.catalogue.sync import NOT_SHARED, SYNC_BUSY, SYNC_FAILED
 from farmd.model.rolling import CheckOutcome
 from farmd.model.sync import SharedPathData
 from farmd.sync import copying, trees, wire
+from farmd.sync.application import load_application
 from farmd.sync.changes import ChangeKind, Changes, directories_of, first_of, inverted, significant, some_names
 from farmd.sync.comparing import compare
 from farmd.sync.deployed import deployed_in
@@ -120,6 +121,9 @@ class SyncNode:
             store = PathStore(folder, shared.path, settings.seed)
             live = LiveDirectory(shared, Path(settings.base, shared.path))
             self.trees[shared.path] = SharedTree(shared, store, live, VersionStage(live))
+            if shared.application:
+                with suppress(OSError):  # Each transaction tries again, and reports it.
+                    live.locate()
         self.view = ViewSeen()
         self.sure_ns = 0
         """When this node last began to ask the others, and thereby learned the newest versions for certain."""
@@ -277,7 +281,9 @@ class SyncNode:
             with self.failing(tree.path):
                 tree.live.refresh(current, record.since_ns, scan=scan)
                 if record.boot != self.boot and not self._has_ended and not tree.live.loss(record):
-                    if self._has_crashed(tree) and tree.live.has_changes_after(record.flushed_ns):
+                    # An application's changes are its own data, and what `prepare` has built and flushed.
+                    may_be_torn = self._has_crashed(tree) and not tree.config.application
+                    if may_be_torn and tree.live.has_changes_after(record.flushed_ns):
                         self._restore(tree, current)
                     self.ledger.update({tree.path: {"boot": self.boot}}, must=False)
 
@@ -325,7 +331,12 @@ class SyncNode:
         failure = None
         try:
             daemon = Client(Path(self.settings.api_socket))
-            load(tree.config, tree.live.place, pending, self.me, daemon, report, migrates=migrates)
+            if not tree.config.application:
+                load(tree.config, tree.live.place, pending, self.me, daemon, report, migrates=migrates)
+            elif pending:
+                load_application(
+                    tree.config, self.me, daemon, report, migrates=migrates, is_tentative=tree.is_tentative
+                )
         except FarmError as error:
             failure = error
         tree.cause = str(failure.values.get("cause", failure.cause)) if failure else ""
@@ -414,7 +425,8 @@ class SyncNode:
         top = Path(self.settings.kept)
         folders = sorted(top.iterdir()) if top.is_dir() else []
         copies = [folder for folder in folders if folder.name.endswith(f"-{tree.live.place.name}")]
-        return tree.stage.unsaved(displaced, [release, *versions] if release else versions, copies[-_RECENT_COPIES:])
+        names = tree.stage.unsaved(displaced, [release, *versions] if release else versions, copies[-_RECENT_COPIES:])
+        return [name for name in names if not tree.live.is_cache(name)]
 
     @contextmanager
     def _moving_to_kept(self, tree: SharedTree, root: Path, names: Sequence[str]) -> Iterator[Path]:
@@ -459,7 +471,8 @@ class SyncNode:
 
     def path_status(self, tree: SharedTree) -> SharedPathData:
         """Return the status of the shared path `tree`: its versions, state and unpublished changes."""
-        record, local = self.ledger[tree.path], significant(tree.live.local)
+        record = self.ledger[tree.path]
+        local = {} if tree.config.application else significant(tree.live.local)
         return SharedPathData(
             path=tree.path,
             directory=str(tree.live.place),

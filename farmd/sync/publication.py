@@ -45,7 +45,8 @@ class Publication:
         self._request = request
         self._on_step = on_step
         self._named = node.named_folders(request.paths)
-        self._trees = node.chosen(list(self._named))
+        self._chosen = node.chosen(list(self._named))
+        self._trees = [tree for tree in self._chosen if tree.path in self._named or not tree.config.application]
         self._all = CommitCoordinator(node, self._trees, request, on_step)
         self.turns = SteeredTurns(on_step)
         """For a request with a `roll`."""
@@ -115,7 +116,9 @@ class Publication:
         """Undo this node's unpublished changes to the requested paths."""
         node = self._node
         with node.locked(SyncWork.LOOKING, LOCK_S), self._all.transaction as transaction:
-            for tree in (tree for tree in self._trees if node.ledger[tree.path].version):
+            for tree in (tree for tree in self._chosen if node.ledger[tree.path].version):
+                if tree.config.application and not tree.live.loss(node.ledger[tree.path]):
+                    continue  # Its changes are what `prepare` has built.
                 local = self._changes_of(tree)
                 named = self._named.get(tree.path, {""})
                 spared = self._spared(tree, local) if self._request.roll or "" not in named else {}
@@ -140,6 +143,8 @@ class Publication:
     def _spared(self, tree: SharedTree, local: Changes) -> Changes:
         """Return those of the `local` changes in `tree` that the request leaves alone, such as in deployed folders."""
         record = self._node.ledger[tree.path]
+        if tree.config.application and record.version:
+            return dict(local)
         named = self._named.get(tree.path, {""})
         if "empty" in self._request.accept and "" in named and tree.live.loss(record):
             return {}

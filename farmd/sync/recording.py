@@ -58,6 +58,11 @@ class TreeRecorder:
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), str(self._source))
         return Manifest(self._packs, root)
 
+    def empty(self) -> Manifest:
+        """Return the manifest of a version that has the source directory's permissions, and nothing in it."""
+        with trees.opened(self._source, "") as fd:
+            return Manifest(self._packs, self._directory(fd)._replace(data=put_listing(self._packs, {})))
+
     def changed(self, base: Manifest, changes: Changes) -> Manifest:
         """Return the manifest `base` with the names in `changes` recorded anew from the source directory."""
         edits: dict[str, ManifestEntry | None] = {}

@@ -8,8 +8,9 @@ import pwd
 import signal
 import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from typing import Any
 
 from farmd.base.errors import reason_and_file
 from farmd.base.files.handles import scoped
@@ -37,25 +38,26 @@ def run_as_user(command: str, release: ReleaseCommands, show: Callable[[str], No
     environment = {"PATH": os.environ.get("PATH", os.defpath), "LANG": "C.UTF-8", "FARMD_PATH": release.path}
     environment |= {"HOME": user.pw_dir, "USER": user.pw_name, "LOGNAME": user.pw_name}
     argv, environment = shell.invocation(command, environment, "-ec")
+    groups = os.getgrouplist(user.pw_name, user.pw_gid)
+    identity = {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": groups}
+    return run_shown(argv, release.timeout_s, show, cwd=release.path, env=environment, **identity)
+
+
+def run_shown(argv: Sequence[str], timeout_s: float, show: Callable[[str], None], **options: Any) -> str:
+    """Run `argv` with these `options` of `subprocess.Popen`, and pass the lines of its output to `show`.
+
+    Return "" on success, or else how it has failed. It is killed after `timeout_s`.
+    """
     # Not a pipe: a program that the command leaves running would keep that open.
     with scoped(os.memfd_create("output")) as file:
         try:
             process = subprocess.Popen(
-                argv,
-                stdin=subprocess.DEVNULL,
-                stdout=file,
-                stderr=file,
-                cwd=release.path,
-                env=environment,
-                user=user.pw_uid,
-                group=user.pw_gid,
-                extra_groups=os.getgrouplist(user.pw_name, user.pw_gid),
-                start_new_session=True,
+                argv, stdin=subprocess.DEVNULL, stdout=file, stderr=file, start_new_session=True, **options
             )
         except OSError as error:
             return f"it cannot be run: {reason_and_file(error)}"
         output = _GrowingOutput(file, show)
-        until_s = time.monotonic() + release.timeout_s
+        until_s = time.monotonic() + timeout_s
         while process.returncode is None and time.monotonic() < until_s:
             with suppress(subprocess.TimeoutExpired):
                 process.wait(_POLL_S)
@@ -65,7 +67,7 @@ def run_as_user(command: str, release: ReleaseCommands, show: Callable[[str], No
             process.wait()
         output.show_rest()
     if is_late:
-        return f"it did not end within {release.timeout_s:g} s"
+        return f"it did not end within {timeout_s:g} s"
     if process.returncode:
         return f"exit status {process.returncode}" + (f": {private(output.last_line)}" if output.last_line else "")
     return ""

@@ -143,9 +143,14 @@ async def _restart(service: LoadedService, outdated: str, me: str, daemon: Clien
             state = await systemd.show(unit)
     except FarmError as error:
         raise RELEASE_DOES_NOT_START.error(unit=unit, me=me, cause=error.cause) from error
+    await require_start(service, state, me)
+
+
+async def require_start(service: LoadedService, state: systemd.UnitState, me: str) -> None:
+    """Wait until `service`, which was just started and is in `state`, is up. Raises FarmError if it ends on `me`."""
     if not (state.runs and await _comes_up(service, state)):
         cause = await systemd.last_words(state.invocation) or "it has ended right after its start"
-        raise RELEASE_DOES_NOT_START.error(unit=unit, me=me, cause=cause)
+        raise RELEASE_DOES_NOT_START.error(unit=service.unit, me=me, cause=cause)
 
 
 async def _restart_supervised(unit: str, daemon: Client) -> bool:

@@ -145,7 +145,9 @@ class _PeerCall:
                 if not (left and SYNC_BUSY.matches(error)):
                     raise
         self._transaction = self._held.enter_context(Transaction(node, self._report))
-        is_ready = not any(node.state_of(tree) in ("unmounted", "empty") for tree in node.trees.values())
+        # An application that has deleted its own files must not keep this node out of other deployments.
+        needed = [tree for tree in node.trees.values() if not tree.config.application]
+        is_ready = not any(node.state_of(tree) in ("unmounted", "empty") for tree in needed)
         return calls.LockAnswer(node.versions(), is_ready, has_packs=True, has_turns=True)
 
     def _report(self, step: str, **values: Any) -> None:

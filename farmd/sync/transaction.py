@@ -229,8 +229,10 @@ class Transaction:
                     # A node that catches up may have lost its files, and must get all of them back.
                     is_sync = node.work is SyncWork.PUBLISHING and plan.site is None
                     deployed = deployed_in(node.ledger[plan.tree.path].history) if is_sync else ()
-                    _plan_changes(plan, old, deployed, keeps_additions=keeps_additions)
-                    self._stage(plan, may_overwrite=may_overwrite, is_first=old is None)
+                    # What `prepare` has built stays, and stands in the way of no release.
+                    is_application = bool(plan.tree.config.application)
+                    _plan_changes(plan, old, deployed, keeps_additions=keeps_additions or is_application)
+                    self._stage(plan, may_overwrite=may_overwrite or is_application, is_first=old is None)
                 plan.tree.store.packs.seal()
                 _flush_own(plan, is_first=old is None)
                 self._find_loads(plan)
@@ -248,6 +250,9 @@ class Transaction:
         Services are restarted only on a node without clients: in a rolling operation, or while it catches up.
         """
         shared = plan.tree.config
+        if shared.application:
+            plan.pending = PendingLoad(releases=(shared.path,))
+            return
         has_turn = bool(self.roll) or plan.site is not None
         if shared.auto and not has_turn:
             return
@@ -402,7 +407,7 @@ class Transaction:
         path = plan.tree.path
         if plan.lost:
             self._report("kept", path=path, count=len(plan.lost), folder=str(plan.kept or ""))
-        if not plan.recorded_ns and (unpublished := significant(plan.staying)):
+        if not (plan.recorded_ns or plan.tree.config.application) and (unpublished := significant(plan.staying)):
             self._report("staying", path=path, names=some_names(unpublished))
         if mounted := plan.tree.stage.outdated_mounts():
             data = {"path": path, "names": some_names(mounted)}
@@ -460,7 +465,7 @@ def _plan_changes(plan: _PathPlan, old: Manifest | None, deployed: Collection[st
     plan.staying |= untouched_changes(live.local, changes, deployed)
     local = without(live.local, plan.staying)
     plan.todo = inverted(compare(plan.manifest, live.real, merged(changes, local), live.patterns))
-    plan.lost = overwritten(local, plan.todo)
+    plan.lost = overwritten({name: kind for name, kind in local.items() if not live.is_cache(name)}, plan.todo)
 
 
 def _flush_own(plan: _PathPlan, *, is_first: bool) -> None:

@@ -133,8 +133,9 @@ class SyncUpkeep:
         if now_s - self._flushed_s > _FLUSH_S:
             self._flushed_s = now_s
             for tree in node.trees.values():
-                with suppress(OSError):
-                    node.flush_changes(tree)
+                if not tree.config.application:
+                    with suppress(OSError):
+                        node.flush_changes(tree)
         return _POLL_S
 
     def _inspect(self, tree: SharedTree, now_s: float) -> None:
@@ -145,7 +146,8 @@ class SyncUpkeep:
         node = self._node
         if now_s - self._failed_s.get(tree.path, -inf) < _RETRY_S:
             return
-        if is_scan := now_s - self._scanned_s[tree.path] > (_BLIND_SCAN_S if tree.live.is_blind else _SCAN_S):
+        scan_s = inf if tree.config.application else _BLIND_SCAN_S if tree.live.is_blind else _SCAN_S
+        if is_scan := now_s - self._scanned_s[tree.path] > scan_s:
             self._scanned_s[tree.path] = now_s
         try:
             node.tidy(tree)

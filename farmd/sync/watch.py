@@ -23,19 +23,20 @@ _HEAD = struct.Struct("=iIII")
 class TreeWatch:
     """Watches the directories of one tree. It misses writes through a hard link elsewhere, or an open mapping."""
 
-    def __init__(self, root: Path, patterns: trees.Patterns) -> None:
-        """Start watching all directories of `root` that `patterns` do not exclude. If the kernel refuses, set
-        `is_blind`.
+    def __init__(self, root: Path, patterns: trees.Patterns, *, is_blind: bool = False) -> None:
+        """Start watching all directories of `root` that `patterns` do not exclude; with `is_blind`, none.
+
+        If the kernel refuses, `is_blind` is set.
         """
         self._root, self._patterns = root, patterns
         self._names: dict[int, str] = {}
         self._fd = -1
-        self.is_blind = False
-        """The kernel has refused a watch. The caller has to look at the whole tree each time."""
+        self.is_blind = is_blind
+        """Nothing is watched. The caller has to look at the whole tree each time."""
         self.has_missed = False
         """The kernel has dropped events. The caller needs a new watch, and a look at the whole tree."""
         try:
-            self._fd = libc.call("inotify_init1", os.O_NONBLOCK | os.O_CLOEXEC)
+            self._fd = -1 if is_blind else libc.call("inotify_init1", os.O_NONBLOCK | os.O_CLOEXEC)
         except OSError:
             self.is_blind = True
         self.add("")

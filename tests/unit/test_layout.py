@@ -62,7 +62,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "sandbox": COMMON | {"host", "checks", "mirror.connection", "mirror.datapath"},
     "apps": COMMON | {"host"},
     "sync": COMMON | {"channel", "client", "trees", "host", "operations", "apps"},
-    "checks": COMMON | {"host"},
+    "checks": COMMON | {"host", "apps"},
     "modules": COMMON | {"host", "checks"},
     "proxy": COMMON | {"host", "checks", "balancing", "apps"},
     "mirrord": {"registers"},  # An alias for release a8d736c1.

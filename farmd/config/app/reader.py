@@ -78,7 +78,7 @@ def _key_errors(file: AppFile) -> Iterator[ValidationError]:
         if not timer.timeout:
             yield ValidationError(("timer", name, "timeout"), '"timeout" is 0', 'Write a duration such as "10m".')
     for prefix in file.static:
-        if len(prefix) > 200 or not re.fullmatch(r"(/[\w~-][\w.~-]*)+/?", prefix, re.ASCII):
+        if not re.fullmatch(r"(/[\w~-][\w.~-]{0,99}){1,9}/?|/", prefix, re.ASCII):
             cause = f"{prefix[:60]!r} is not the beginning of a URL's path"
             yield ValidationError(("static", prefix), cause, 'Write one such as "/static/".', EntryPart.KEY)
         elif f"{prefix}/" in file.static:

@@ -7,10 +7,10 @@ from typing import Annotated
 
 from pydantic import Field
 
-from farmd.config.app.value_types import AppName, Command, Host, Page, Schedule, Signal, StaticFolder, Variable
+from farmd.config.app.value_types import AppCommand, AppName, HealthPage, ReleaseFolder, Schedule, StopSignal, Variable
 from farmd.config.app.values import STOP_TIMEOUT_S, TIMER_TIMEOUT_S, Instances
 from farmd.config.farm.schema import Table, choice
-from farmd.config.module.value_types import Duration, timeout_from
+from farmd.config.module.value_types import Duration, HostName, timeout_from
 
 MAX_HOSTS = 100
 MAX_ENTRIES = 16
@@ -20,18 +20,18 @@ MAX_ENTRIES = 16
 class WebTable(Table):
     """`[web]`: the process that answers requests. It runs on all nodes."""
 
-    command: Command
+    command: AppCommand
     """Serves plain HTTP at `0.0.0.0:$PORT`, and stays in the foreground."""
 
 
 class WorkerTable(Table):
     """`[worker.NAME]`: a process that runs all the time, and has no clients."""
 
-    command: Command
+    command: AppCommand
     """Stays in the foreground."""
     instances: Annotated[Instances, choice(Instances, tuple(Instances))] = Instances.ONE
     """`"one"`: on one node at a time. `"all"`: on every node."""
-    stop_signal: Signal | None = None
+    stop_signal: StopSignal | None = None
     """The signal that asks the worker to finish its job and end. Default: `"SIGTERM"`; for Huey, `"SIGINT"`."""
     stop_timeout: Annotated[float, timeout_from(1)] = STOP_TIMEOUT_S
     """How long the worker may take to finish its job before it is killed, from 1 s to an hour."""
@@ -40,7 +40,7 @@ class WorkerTable(Table):
 class TimerTable(Table):
     """`[timer.NAME]`: a command that runs once in the cluster at each time of its schedule."""
 
-    command: Command
+    command: AppCommand
     """A run that does not end with status 0 has failed."""
     schedule: Schedule
     """A calendar event of systemd.time(7), such as `"daily"`, `"Mon 03:00"` or `"*:0/15"`."""
@@ -55,16 +55,16 @@ class AppFile(Table):
 
     name: AppName
     """Up to 24 lower-case letters, digits and hyphens. Another name makes another application."""
-    hosts: Annotated[list[Host], Field(min_length=1, max_length=MAX_HOSTS)]
+    hosts: Annotated[list[HostName], Field(min_length=1, max_length=MAX_HOSTS)]
     """The host names whose requests the application gets."""
-    health: Page = "/"
+    health: HealthPage = "/"
     """The page that each node's check asks for, under the first of `hosts`. Its status must be 200 to 399."""
-    prepare: Command = ""
+    prepare: AppCommand = ""
     """Runs on each node when that has got another release, before the processes restart. What it builds stays on its
     node."""
-    migrate: Command = ""
+    migrate: AppCommand = ""
     """Runs once for each new release, on the first node, after `prepare`. No rollback undoes it."""
-    static: Annotated[dict[str, StaticFolder], Field(max_length=MAX_ENTRIES)] = Field(default={})
+    static: Annotated[dict[str, ReleaseFolder], Field(max_length=MAX_ENTRIES)] = Field(default={})
     """Folders of the application that nginx serves, by the beginning of the URL's path: `{ "/static/" =
     "staticfiles" }`."""
     environment: dict[str, Variable] = Field(default={})

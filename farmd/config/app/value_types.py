@@ -7,7 +7,6 @@ Names, paths and schedules end up in files that root reads, so each allows only 
 from __future__ import annotations
 
 import re
-from contextlib import suppress
 from pathlib import PurePosixPath
 from typing import Annotated
 
@@ -16,7 +15,6 @@ from pydantic import PlainValidator
 from farmd.config.farm.schema import refuse, shown, trimmed
 
 _NAME = re.compile(r"[a-z]([a-z0-9-]{0,22}[a-z0-9])?")
-_LABEL = r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"
 _SIGNALS = ("SIGTERM", "SIGINT", "SIGQUIT", "SIGHUP", "SIGUSR1", "SIGUSR2")
 
 
@@ -33,16 +31,6 @@ def _validate_app_name(value: object) -> str:
         raise refuse(f"is {shown(value)}, which farmd needs for a module of its own", "Choose another name.")
     hint = "Use up to 24 lower-case letters, digits and hyphens, a letter first."
     raise refuse(f"is {shown(value)}, which cannot name an application", hint, trimmed(value))
-
-
-def _parse_host(value: object) -> str:
-    """Return the host name `value` in lower-case IDNA form without a final dot, or raise a validation error."""
-    with suppress(UnicodeError):
-        name = value.encode("idna").decode().lower().removesuffix(".") if isinstance(value, str) else ""
-        if len(name) <= 253 and re.fullmatch(rf"({_LABEL}\.)*{_LABEL}", name):
-            return name
-    hint = 'Write one such as "shop.example.com", without a scheme, a port, a path or "*".'
-    raise refuse(f"has {shown(value)}, which is not a host name", hint, trimmed(value))
 
 
 def _validate_page(value: object) -> str:
@@ -95,10 +83,9 @@ def _parse_signal(value: object) -> str:
 
 
 AppName = Annotated[str, PlainValidator(_validate_app_name)]
-Host = Annotated[str, PlainValidator(_parse_host)]
-Page = Annotated[str, PlainValidator(_validate_page)]
-Command = Annotated[str, PlainValidator(_parse_command)]
-StaticFolder = Annotated[str, PlainValidator(_parse_static_folder)]
+HealthPage = Annotated[str, PlainValidator(_validate_page)]
+AppCommand = Annotated[str, PlainValidator(_parse_command)]
+ReleaseFolder = Annotated[str, PlainValidator(_parse_static_folder)]
 Variable = Annotated[str, PlainValidator(_parse_variable)]
 Schedule = Annotated[str, PlainValidator(_validate_schedule)]
-Signal = Annotated[str, PlainValidator(_parse_signal)]
+StopSignal = Annotated[str, PlainValidator(_parse_signal)]

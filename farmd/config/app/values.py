@@ -6,12 +6,19 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
+from pathlib import Path
 
 APP_FILE = "farm-app.toml"
+APPS_FOLDER = Path("/srv/farm")
 STOP_TIMEOUT_S = 60.0
 TIMER_TIMEOUT_S = 3600.0
 WEB, PREPARE, MIGRATE = "web", "prepare", "migrate"
 """The names of an application's processes, beside those of its workers and timers."""
+
+
+def release_folder(name: str) -> Path:
+    """Return the shared path in which the application `name` has its live release."""
+    return APPS_FOLDER / name / "release"
 
 
 class Instances(StrEnum):

@@ -30,6 +30,7 @@ class CheckKind(StrEnum):
     DNS = "dns"
     COMMAND = "command"
     OCF = "ocf"
+    APPLICATION = "application"
 
 
 @dataclass(frozen=True, slots=True)

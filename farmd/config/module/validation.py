@@ -6,6 +6,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
+from farmd.config.app.values import release_folder
 from farmd.config.farm.schema import Table
 from farmd.config.keys import declared_keys
 from farmd.config.mirror import exclusions
@@ -63,6 +64,7 @@ def validation_errors(file: ModuleFile) -> Iterator[ValidationError]:
     yield from _light_errors(file)
     yield from _proxy_errors(file)
     yield from _site_errors(file)
+    yield from _application_errors(file)
     yield from _check_errors(file)
     yield from _agent_errors(file)
     yield from _rule_errors(file)
@@ -159,6 +161,24 @@ def _site_errors(file: ModuleFile) -> Iterator[ValidationError]:
     site = file.site.value()
     if site.static_port == site.port or site.static_port > 65535:
         yield ValidationError(("site", "static"), "nginx needs a port of its own", 'Set another "static_port".')
+
+
+def _application_errors(file: ModuleFile) -> Iterator[ValidationError]:
+    """Yield the errors of an application's main module, which an edit may have robbed of what its deployments need."""
+    if file.application is None or file.mode is ModuleMode.LIGHT:
+        return
+    folder = str(release_folder(file.application.name))
+    step = "Put it back. To end the application, run `farmctl module remove`."
+    if file.site is None:
+        yield ValidationError(("application",), "an application needs its [site]", step)
+    if not any(table.value().path == folder and not table.auto for table in file.shared):
+        yield ValidationError(("application",), f'an application needs [[shared]] for {folder}, without "auto"', step)
+    for table_name, tables in (("shared", file.shared), ("release", file.release)):
+        for i, table in enumerate(tables):
+            for key in sorted(table.model_fields_set & {"reload_command", "prepare_command", "migrate_command"}):
+                if table.value().path == folder:
+                    cause = f'an application has no "{key}"'
+                    yield ValidationError((table_name, i, key), cause, "Write its commands into farm-app.toml.")
 
 
 def _agent_errors(file: ModuleFile) -> Iterator[ValidationError]:

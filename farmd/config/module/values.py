@@ -176,8 +176,8 @@ class ModuleCheck:
     """Where it runs; none: everywhere."""
     host: str = ""
     """http: the site's name, for the Host header and SNI; "": that in the URL."""
-    page_file: str = ""
-    """http: a file that names the host and the page, such as `shop.example.com/up`. It is read for each probe."""
+    application: str = ""
+    """http: the application whose running release names the host and the page, in place of `host` and `target`."""
     entry: PublicEntry | None = None
     """http: set if a proxy stands before the check's port, so that the check asks as the proxy does. See `proxying`."""
 

@@ -13,6 +13,7 @@ from typing import Any
 
 from farmd.config.farm.schema import LimitsTable, tables_of
 from farmd.config.keys import written_keys
+from farmd.config.module.application import without_application
 from farmd.config.module.building import usual_agent_name, usual_check
 from farmd.config.module.check_kinds import CHECK_SYNTAX
 from farmd.config.module.proxying import without_haproxy, without_static_server
@@ -68,6 +69,7 @@ balance = "load"                        # a slow or failing node gets fewer clie
 def render_module(module: ModuleConfig) -> str:
     """Serialize `module` as a module.toml, leaving out the values that are defaults."""
     module = without_haproxy(module) if module.proxy else without_static_server(module)
+    module = without_application(module)
     lines = _top_lines(module)
     if module.proxy:
         to = {"to": f"{module.proxy.module}:{module.proxy.port}"} if module.proxy.module else {}

@@ -67,6 +67,18 @@ def with_module(
     return replace(files, modules=changed), f"module {module} is {action}"
 
 
+def with_module_tomls(files: ClusterFiles, config: FarmConfig, texts: Mapping[str, str]) -> tuple[ClusterFiles, str]:
+    """Return `files` with the module.toml `texts`, by module, and the change in words. An empty text removes a module.
+
+    `config` is the present configuration.
+    """
+    changes = []
+    for module, text in texts.items():
+        files, change = with_module(files, config, module, text or None, None)
+        changes.append(change)
+    return files, ", ".join(changes)
+
+
 def without_member(files: ClusterFiles, name: str) -> ClusterFiles:
     """Return `files` without the node `name`, its vote and its weights. Raises NotFound if there is no such node."""
     modules = dict(files.modules)

@@ -8,7 +8,7 @@ from typing import Annotated, Any, ClassVar
 
 from farmd.base.net.codec import SPARSE
 
-_CHANGES = ("revision", "confirm", "remove", "third_vote", "keys", "module", "farm_toml")
+_CHANGES = ("revision", "confirm", "remove", "third_vote", "keys", "module", "module_tomls", "farm_toml")
 
 
 class _WithFiles:
@@ -45,6 +45,8 @@ class WantedFiles(_WithFiles):
     module_toml: str | None = None
     package: str | None = None
     macros: dict[str, Any] | None = None
+    module_tomls: dict[str, str] | None = None
+    """By name, the module.toml of several modules that change together. An empty text removes the module."""
     farm_toml: str | None = None
     modules: dict[str, Any] | None = None
     """With `farm_toml`: the files of all modules, as a revision holds them."""

@@ -20,7 +20,7 @@ from farmd.config.farm.values import FarmConfig
 from farmd.config.store_url import cluster_store_url
 from farmd.daemon.changes import packages
 from farmd.daemon.changes.coordinator import ChangeCoordinator
-from farmd.daemon.changes.edits import MODULE_TOML, rolled_back_files, with_module, without_member
+from farmd.daemon.changes.edits import MODULE_TOML, rolled_back_files, with_module, with_module_tomls, without_member
 from farmd.daemon.changes.files import parse_for_this_node
 from farmd.daemon.changes.host_rules import check_attachment, check_node_table
 from farmd.daemon.changes.initial_data import MirrorContent
@@ -346,7 +346,7 @@ class ConfigurationRoutes(Controller):
         back what has run before.
         """
         files, why = self._requested_files(body, newest)
-        if body.is_edit or body.module is not None:
+        if body.is_edit or body.module is not None or body.module_tomls:
             parse_for_this_node(files, self._coordinator.farm_toml)  # It names an error with its place.
             folder.review_changes(newest.files, files, self._coordinator.farm_toml)
         return files, why
@@ -398,6 +398,8 @@ class ConfigurationRoutes(Controller):
                 return with_module(
                     files, parse_for_this_node(files, self._coordinator.farm_toml), name, body.module_toml, packed
                 )
+            case WantedFiles(module_tomls=dict(texts)):
+                return with_module_tomls(files, parse_for_this_node(files, self._coordinator.farm_toml), texts)
             case WantedFiles(farm_toml=str(text)):  # farm.toml on disk may have an error that this text corrects.
                 changed = replace(folder.read(self._config), farm_toml=shared(text))
                 if body.modules is not None:

@@ -284,7 +284,9 @@ class RollingNode(Controller):
             names = on_all_nodes(self._config)
         supervisors = self._modules.supervisors
         # New files may break a neighbour, too. One that fails already must not stand in the way.
-        neighbours = {name for name in self._modules.serving_shared_files() if paths and supervisors[name].serving}
+        # An application's files are its own, and a neighbour's failure must not undo its release.
+        may_harm = set(paths).difference(shared.path for shared in self._config.shared if shared.application)
+        neighbours = {name for name in self._modules.serving_shared_files() if may_harm and supervisors[name].serving}
         checked = tuple(name for name in supervisors if name in names | neighbours)
         lease = other if other.ident else RollLease(ident, boot_id(), by=request.state.caller.name)
         what = body.what[:_LONGEST_TEXT]

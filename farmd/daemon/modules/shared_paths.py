@@ -54,7 +54,7 @@ from farmd.sync.settings import SyncSettings
 
 UNIT = "farm-sync.service"
 _CONDITION = "shared-paths"
-_ACTIONS = ("publish", "compare", "rollback", "discard", "deploy")
+_ACTIONS = ("publish", "compare", "rollback", "discard", "deploy", "clear", "describe")
 _LOSSES = ("overwrite", "empty", "stale", "unhealthy")
 _LONGEST_CAUSE = 500
 _ANSWER_S = 2.0
@@ -110,9 +110,10 @@ class SharedPaths(Controller):
         """The versions whose certificate the console has got, and what was wrong with that."""
         holds = any(self._settings.holds(config.me.name, shared_path) for shared_path in self._settings.shared)
         self._gated = _gated_groups(config) if holds else frozenset()
+        self._unneeded = {group: _unneeded_paths(config, group) for group in self._gated}
         self._eligibility = eligibility
         for group in self._gated:
-            eligibility.report(group, _CONDITION, self._condition())
+            eligibility.report(group, _CONDITION, self._condition(group))
 
     async def run(self) -> None:
         """Keep the sync agent running and take steps until cancelled. The agent outlives this task."""
@@ -159,18 +160,17 @@ class SharedPaths(Controller):
             return []
         return [member.name for member in self._config.members if member.id in view.members]
 
-    def _condition(self) -> Condition:
-        """Return whether this node's shared paths let it serve clients, as a condition for `Eligibility`.
+    def _condition(self, group: int) -> Condition:
+        """Return whether this node's shared paths let it serve `group`, as a condition for `Eligibility`.
 
         It is met if they are current, unmet if they may be out of date, and unknown until the sync agent has asked the
         other nodes.
         """
-        if not self._gate.is_closed:
-            return MET if self._gate.is_open else unknown("the sync agent has not asked the other nodes yet")
+        gate = self._gate.without(self._unneeded[group])
+        if not gate.is_closed:
+            return MET if gate.is_open else unknown("the sync agent has not asked the other nodes yet")
         me = self._config.me.name
-        errors = (
-            finding for finding in self._gate.findings(me, has_lease=True) if finding.kind.severity is Severity.ERROR
-        )
+        errors = (finding for finding in gate.findings(me, has_lease=True) if finding.kind.severity is Severity.ERROR)
         return unmet(next(errors, SYNC_UNCONFIRMED(me=me, cause="", port=SYNC_PORT)), is_planned=True)
 
     async def _apply_gate(self, report: EngineReport) -> None:
@@ -182,11 +182,10 @@ class SharedPaths(Controller):
         if not self._engine.goes_by_our_config(report):
             return
         config = self._config
-        condition = self._condition()
         for group in self._gated:
             is_job = config.groups[group].name in config.single
             runs_here = is_job and report.view is not None and report.view.weights[group][config.me.id]
-            self._eligibility.report(group, _CONDITION, MET if runs_here else condition)
+            self._eligibility.report(group, _CONDITION, MET if runs_here else self._condition(group))
         await self._eligibility.flush(report, *self._gated)
 
     async def _end_leftover_agent(self) -> StepResult:
@@ -329,8 +328,18 @@ def _gated_groups(config: FarmConfig) -> frozenset[int]:
     These are all groups that nodes share, and jobs with shared paths of their own. A mirror's register decides who
     serves it.
     """
-    ungated = {module.name for module in config.modules if module.pair or (module.has_one_owner and not module.shared)}
+    ungated = set()
+    for module in config.modules:
+        if module.pair or (module.has_one_owner and not module.shared and not module.application):
+            ungated.add(module.name)
     return frozenset(group.index for group in config.groups if group.name not in ungated)
+
+
+def _unneeded_paths(config: FarmConfig, group: int) -> frozenset[str]:
+    """Return the shared paths that the clients of `group` do not depend on: those of other applications."""
+    marks = [module.application for module in config.modules if module.name == config.groups[group].name]
+    needed = {"", *(mark.name for mark in marks if mark)}
+    return frozenset(shared_path.path for shared_path in config.shared if shared_path.application not in needed)
 
 
 def _agent_settings(config: FarmConfig, ring: KeyRing) -> SyncSettings:

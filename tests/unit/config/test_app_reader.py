@@ -49,7 +49,7 @@ def test_a_file_from_windows_means_the_same(tmp_path):
     [
         ('"shop"', '"../etc"', 1, "cannot name an application"),
         ('"shop"', '"shop-jobs"', 1, "a module of its own"),
-        ('"shop.example.com"', '"https://shop.example.com"', 2, '"hosts" has "https://shop.example.com"'),
+        ('"shop.example.com"', '"https://shop.example.com"', 2, '"hosts" is "https://shop.example.com"'),
         ('"shop.example.com"', '"a b\\nc"', 2, "not a host name"),
         ('"/up"', '"up"', 3, "not the path of a page"),
         ("prepare", "prepar", 4, 'unknown table or key "prepar"'),

@@ -1,0 +1,81 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`python -m farmd.apps.launch NAME PORT PROCESS`: becomes a process of an application's live release.
+
+systemd starts it as the application's user. It reads the command from the release's own `farm-app.toml`, so commands
+change and roll back with the files, node by node. The process `run`, followed by `--`, runs the arguments after that.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from farmd.apps import layout
+from farmd.base.errors import FarmError, reason_and_file
+from farmd.config.app.reader import load_app
+from farmd.config.app.values import WEB, AppConfig
+
+_DEFAULTS = {
+    "LANG": "C.UTF-8",
+    "PYTHONUNBUFFERED": "1",  # Else the journal gets a line only when a buffer is full.
+    "FORWARDED_ALLOW_IPS": "*",  # gunicorn and uvicorn then believe the proxies' X-Forwarded-Proto.
+}
+
+
+def argv_of(app: AppConfig, process: str) -> list[str]:
+    """Return the command line of the `process` of `app`.
+
+    The modules of a deployment have the workers of both releases. So a worker that this release lacks idles, and any
+    other process that it lacks succeeds at once.
+    """
+    if command := app.command_of(process):
+        # Unlike dash, bash becomes the last program of the line, which therefore gets the signal to stop.
+        is_lasting = process == WEB or process.startswith("worker-")
+        return ["/bin/bash", "-c" if is_lasting else "-ec", command]
+    return ["sleep", "infinity"] if process.startswith("worker-") else ["true"]
+
+
+def environment_of(app: AppConfig, port: int, inherited: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables for a process of `app`. `inherited` are systemd's, with the secrets. A `port` of 0 is none.
+
+    Secrets win over the file's `environment`, but that wins over the PATH and LANG that systemd has set.
+    """
+    environment = {**_DEFAULTS, **app.environment, **inherited}
+    for name in app.environment.keys() & {"PATH", "LANG"}:
+        environment[name] = app.environment[name]
+    return environment | ({"PORT": str(port)} if port else {})
+
+
+def write_health_file(app: AppConfig, path: Path) -> None:
+    """Write the host and the page for the health check of `app` to `path`, where farmd can read them."""
+    draft = path.with_suffix(".new")
+    draft.write_text(f"{app.hosts[0]}{app.health}\n")
+    draft.chmod(0o644)
+    draft.replace(path)
+
+
+def main(words: Sequence[str]) -> str:
+    """Replace this process by the one that the arguments `words` name. Return the error's text if that fails."""
+    name, port, process, *arguments = words
+    try:
+        if not os.geteuid():
+            return "an application does not run as root"
+        os.chdir(layout.folder(name))
+        app = load_app(Path())
+        if process == WEB:
+            write_health_file(app, layout.health_file(name))
+        argv = arguments[1:] if process == "run" else argv_of(app, process)
+        for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores these, and the command would inherit that.
+            signal.signal(number, signal.SIG_DFL)
+        os.execvpe(argv[0], argv, environment_of(app, int(port), os.environ))
+    except FarmError as error:
+        return f"error: {error}"
+    except OSError as error:
+        return f"error: {reason_and_file(error)}"
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

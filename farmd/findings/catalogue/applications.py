@@ -1,0 +1,96 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Problems and refusals about an application from a `farm-app.toml`."""
+
+from farmd.base.errors import BadRequest, FarmError, NotFound
+from farmd.findings.finding import error, refusal, warning
+
+APPLICATION_UNITS_MISSING = error(
+    "application-units-missing",
+    "{me} cannot write the units of its applications, so they cannot start there: {cause}",
+    "Make room in /run. farmd tries again every 10 seconds",
+)
+APPLICATION_LEFT_OVER = warning(
+    "application-left-over",
+    "the application {application} is removed, but {me} still has its user: {cause}",
+    "End the processes of the user app-{application} on {me}. farmd tries again every 10 seconds",
+)
+APPLICATION_NAME_TAKEN = refusal(
+    "application-name-taken",
+    "application {application}",
+    "there is a module {module} that was not made from a farm-app.toml",
+    "Nothing has changed. Choose another `name`, or run `farmctl module remove {module}` first",
+)
+APPLICATION_USER_TAKEN = APPLICATION_NAME_TAKEN.variant(
+    text="this node has a user {user} that farmd has not made",
+    remedy="Nothing has changed. Choose another `name`, or remove that user",
+)
+APPLICATION_NEEDS_VIP = refusal(
+    "application-needs-vip",
+    "application {application}",
+    "the cluster has no proxy yet, and not exactly one VIP for it",
+    "Nothing has changed. Name the address of its visitors with --vip",
+    raises=BadRequest,
+)
+APPLICATION_HAS_OTHER_VIP = APPLICATION_NEEDS_VIP.variant(
+    text="the cluster's proxy is at {vips}, and not at {vip}",
+    remedy="Nothing has changed. Leave --vip out, or add that address with `farmctl module edit {proxy}`",
+)
+APPLICATION_NEEDS_CLUSTER = refusal(
+    "application-needs-cluster",
+    "application {application}",
+    "the nodes of this cluster take no commands from each other",
+    "Nothing has changed. An application needs a cluster that `farmctl init` and `join` have made",
+)
+APPLICATION_OPTION_UNFIT = refusal(
+    "application-option-unfit",
+    "{option}",
+    "{cause}",
+    "Leave that option out. A folder with a farm-app.toml is an application, unless you give --to",
+    raises=BadRequest,
+)
+APPLICATION_NOT_EVERYWHERE = refusal(
+    "application-not-everywhere",
+    "application {application}",
+    "{node} has not made its folder within {within_s} s{cause:?: {cause}}",
+    "See `farmctl status` and `journalctl -u farm-sync` on {node}, and deploy again",
+    raises=FarmError,
+)
+NO_EARLIER_RELEASE = refusal(
+    "no-earlier-release",
+    "application {application}",
+    "it has no release to go back to",
+    "`farmctl history` lists its releases. To take it away, run `farmctl module remove {application}`",
+    raises=NotFound,
+)
+JOBS_MODULE_NOT_REMOVED = refusal(
+    "jobs-module-not-removed",
+    "module {module}",
+    "it belongs to the application {application}",
+    "Deploy a farm-app.toml without those workers and timers, or run `farmctl module remove {application}`",
+)
+RELEASE_NOT_COPIED = refusal(
+    "release-not-copied",
+    "{source}",
+    "its files cannot be collected: {cause}",
+    "Nothing has changed. Fix that, or send an archive: `git archive HEAD | farmctl deploy -`",
+    raises=FarmError,
+)
+NO_FREE_PORT = refusal(
+    "no-free-port",
+    "application {application}",
+    "other sites have all ports from {first} to {last}",
+    "Nothing has changed. Remove an application, or give another site a port outside that range",
+)
+APPLICATION_NOT_PERMITTED = refusal(
+    "application-not-permitted",
+    "application {application}",
+    "{cause}",
+    "Nothing has changed. An administrator must deploy this release, with `farmctl deploy` on a node",
+)
+WORKER_DOES_NOT_START = refusal(
+    "worker-does-not-start",
+    "application {application}",
+    "its workers do not run: {cause}",
+    "Fix the cause, and deploy again",
+    raises=FarmError,
+)

@@ -1,0 +1,104 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Changes the modules of an application in one revision, and removes an application."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import partial
+
+from farmd.apps import layout
+from farmd.apps.translation import application_of
+from farmd.base.errors import FarmError, NotFound
+from farmd.base.phrases import listed
+from farmd.findings.catalogue.applications import JOBS_MODULE_NOT_REMOVED
+from farmd.model.cluster.nodes import SILENT
+from farmd.operations.apps.plan import module_texts
+from farmd.operations.change import commit, patient_client, wait_in_force
+from farmd.operations.clients import Clients
+from farmd.operations.module_change import module_done, nodes_of
+from farmd.operations.operator import Operator
+from farmd.operations.progress import Progress, Steps, wait
+
+_STOP_S = 3700.0
+"""A worker may take an hour to finish its job."""
+_GONE_S = 60.0
+
+
+def change_modules(cluster: Clients, texts: Mapping[str, str]) -> Steps[None]:
+    """Give modules the module.toml `texts`, and wait until each living node uses them. Safe to repeat.
+
+    A module with an empty text is stopped and removed.
+    """
+    present = module_texts(cluster)
+    if not (changes := {module: text for module, text in texts.items() if text != present.get(module, "")}):
+        return
+    for module in (module for module, text in changes.items() if not text):
+        yield from _stop_everywhere(cluster, module)
+    words = [
+        f"{'changing' if text and module in present else 'adding' if text else 'removing'} module {module}"
+        for module, text in changes.items()
+    ]
+    yield Progress("modules", listed(words), values={"modules": list(changes)})
+    revision = (yield from commit(cluster, module_tomls=changes)).data["revision"]
+    for node in living_nodes(cluster):
+        yield from wait_in_force(cluster.on(node), revision)
+
+
+def living_nodes(cluster: Clients) -> list[str | None]:
+    """Return the nodes that are not away, as `Clients.on` takes them."""
+    living = (member for member in nodes_of(cluster) if member["state"] not in SILENT)
+    return [None if member["self"] else member["name"] for member in living]
+
+
+def remove_application(cluster: Clients, module: str, operator: Operator | None) -> Steps[None]:
+    """Stop the application whose main module is `module`, and remove it from all nodes. Raises FarmError.
+
+    An `operator` who is present must agree first. Its jobs module is refused: the next deployment would bring it back.
+    """
+    modules = module_texts(cluster)
+    name = application_of(modules[module])
+    if module != name and name in modules:
+        raise JOBS_MODULE_NOT_REMOVED.error(module=module, application=name)
+    if operator and operator.is_present and not operator.yes:
+        operator.agree(f"This stops {name} on all nodes, and removes its user and its secrets. Remove it?")
+    removals = {other: "" for other, text in sorted(modules.items(), reverse=True) if application_of(text) == name}
+    patient_client(cluster).compare_configuration(module_tomls=removals, ask_all=True)
+    yield from change_modules(cluster, removals)
+    patient_client(cluster).forget_application(name)
+    yield from await_removal(name)
+    yield module_done(f"the application {name} is removed; each node keeps its last files in {layout.REMOVED}")
+
+
+def await_removal(name: str) -> Steps[None]:
+    """Wait a while until this node has removed the folders of the former application `name`."""
+    with suppress(PermissionError):
+        yield from wait(lambda: not layout.top_folder(name).exists(), _GONE_S, what=f"the removal of {name}")
+
+
+def _stop_everywhere(cluster: Clients, module: str) -> Steps[None]:
+    """Stop `module` on all living nodes, and wait for that. A node that does not answer stops it at its removal."""
+    yield Progress("stop", f"stopping module {module}", values={"module": module})
+    told = []
+    # The node that runs a single instance comes last: else another would take it over.
+    for node in sorted(living_nodes(cluster), key=partial(_is_serving, cluster, module)):
+        with suppress(FarmError):
+            cluster.on(node).client().order_module(module, "stop")
+            told.append(node)
+    for node in told:
+        with suppress(NotFound):
+            yield from wait(partial(_has_stopped, cluster.on(node), module), _STOP_S, what=f"{module} to stop")
+
+
+def _is_serving(cluster: Clients, module: str, node: str | None) -> bool:
+    """Return whether `module` serves on `node`; False if that does not answer."""
+    with suppress(FarmError):
+        return cluster.on(node).client().module(module).data["serving"]
+    return False
+
+
+def _has_stopped(cluster: Clients, module: str) -> bool:
+    """Return whether `module` has stopped on the node of `cluster`, or that node no longer answers."""
+    with suppress(FarmError):
+        return cluster.client().module(module).data["state"] == "STOP"
+    return True
