@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
@@ -63,6 +63,12 @@ def served_certificates(certificates: Sequence[ProxyCertificate], now_s: float) 
     return [certificate for certificate in certificates if certificate.is_valid(now_s)] or certificates
 
 
+def covered_hosts(hosts: Iterable[str], certificates: Iterable[ProxyCertificate]) -> frozenset[str]:
+    """Return those of `hosts` that one of `certificates` has, as they are or by a wildcard, whatever its dates."""
+    names = {name for certificate in certificates for name in certificate.names}
+    return frozenset(host for host in hosts if _is_among(host, names))
+
+
 def expiry_findings(
     module: str, certificates: Sequence[ProxyCertificate], now_s: float, *, are_named: bool
 ) -> list[Finding]:
@@ -103,7 +109,12 @@ def expiry_findings(
 
 def _names_outside(certificate: ProxyCertificate, covered: set[str]) -> list[str]:
     """Return the certificate's names that `covered` has neither as they are nor by a wildcard."""
-    return [name for name in certificate.names if covered.isdisjoint((name, f"*.{name.partition('.')[2]}"))]
+    return [name for name in certificate.names if not _is_among(name, covered)]
+
+
+def _is_among(name: str, names: set[str]) -> bool:
+    """Return whether `names` has `name`, as it is or by a wildcard."""
+    return name in names or f"*.{name.partition('.')[2]}" in names
 
 
 def _fingerprint(file: Path) -> tuple[int, ...]:

@@ -19,13 +19,14 @@ from farmd.base.errors import FarmError
 from farmd.base.tasks import Tasks
 from farmd.checks.http import HttpCheck
 from farmd.checks.probe import CheckFailed
+from farmd.config.module.proxying import Upstream
 from farmd.config.module.values import CheckKind, ModuleCheck, ModuleConfig
 from farmd.host.net import sockets
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.network.rules import at_port
 from farmd.proxy import runtime
 from farmd.proxy.runtime import ServerReading
-from farmd.proxy.template import ProxySite
+from farmd.proxy.template import ProxyBackends, ProxySite
 
 _SILENCE_S = 0.45
 _HANGS_S = 1.0
@@ -44,12 +45,16 @@ class _Silence:
 
 
 class HangWatch:
-    """Watches the nodes behind one proxy."""
+    """Watches the nodes of one application behind one proxy."""
 
     def __init__(
-        self, site: ProxySite, application: ModuleConfig, is_frozen: Callable[[NodeId], Awaitable[bool]]
+        self,
+        site: ProxySite,
+        upstream: Upstream,
+        application: ModuleConfig,
+        is_frozen: Callable[[NodeId], Awaitable[bool]],
     ) -> None:
-        """Prepare to watch the nodes behind the proxy `site`, by the page of one of `application`'s HTTP checks.
+        """Prepare to watch `upstream` behind the proxy `site`, by an HTTP check's page of its module `application`.
 
         `is_frozen` asks a node whether its kernel says that the application cannot run.
         """
@@ -59,9 +64,10 @@ class HangWatch:
         """The nodes that have left the view, and to which HAProxy may still have connections."""
         self.on_change: Callable[[], None] = lambda: None
         self._site = site
+        self._upstream = upstream
         self._is_frozen = is_frozen
         pages = [check for check in application.checks if check.kind is CheckKind.HTTP]
-        pages = [check for check in pages if check.endpoint()[1] == site.settings.port]
+        pages = [check for check in pages if check.endpoint()[1] == upstream.port]
         # A check with a site's name is likelier to reach the application behind a web server.
         self._page = max(pages, key=lambda check: bool(check.host), default=None)
         self._serving: Sequence[NodeId] = ()
@@ -96,10 +102,11 @@ class HangWatch:
         Call this once HAProxy has been told to leave those nodes out. Raises OSError.
         """
         while self.lost:  # Nothing will come from there, so streams and POSTs end, too.
-            await asyncio.to_thread(self._reset, self.lost.pop(), None)
+            await asyncio.to_thread(self._reset, self.lost.pop(), self._upstream.ports, None)
         while self._stuck:
             node = self._stuck.pop()
-            await asyncio.to_thread(self._reset, node, await runtime.repeatable_ports(self._site, node))
+            local_ports = await runtime.repeatable_ports(self._site, ProxyBackends.of(self._upstream).requests, node)
+            await asyncio.to_thread(self._reset, node, [self._upstream.port], local_ports)
 
     def close(self) -> None:
         """Cancel all running probes of silent nodes."""
@@ -141,7 +148,8 @@ class HangWatch:
         An error counts as an answer: HAProxy notices errors by itself.
         """
         address = self._site.addresses[node]
-        page = self._page or ModuleCheck(CheckKind.HTTP, "", f"http://{at_port(address, self._site.settings.port)}/")
+        url = f"http://{at_port(address, self._upstream.port)}/"
+        page = self._page or ModuleCheck(CheckKind.HTTP, "", url, host=next(iter(self._upstream.hosts), ""))
         try:
             async with asyncio.timeout(within_s):
                 with suppress(CheckFailed):
@@ -152,14 +160,14 @@ class HangWatch:
             return False
         return True
 
-    def _reset(self, node: NodeId, local_ports: set[int] | None) -> None:
-        """Reset the connections from `local_ports` to the application on `node`; all connections if that is None."""
-        remote = (self._site.addresses[node], self._site.settings.port)
+    def _reset(self, node: NodeId, ports: Sequence[int], local_ports: set[int] | None) -> None:
+        """Reset the connections from `local_ports` to `ports` of `node`; all connections if that is None."""
+        remotes = {(self._site.addresses[node], port) for port in ports}
         with suppress(FarmError):  # Then they wait for HAProxy's timeout.
             connections = sockets.connections([self._site.addresses[self._site.me]])
             to_node = [
                 connection
                 for connection in connections
-                if (connection.client, connection.cport) == remote and not connection.lingering
+                if (connection.client, connection.cport) in remotes and not connection.lingering
             ]
             sockets.end(connection for connection in to_node if local_ports is None or connection.vport in local_ports)

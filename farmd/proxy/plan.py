@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Collection, Iterator
 from ipaddress import ip_address
@@ -11,13 +12,16 @@ from pathlib import Path
 from farmd.base.errors import FarmError
 from farmd.base.phrases import some_of
 from farmd.config.farm.values import HTTPS_PORTS, FarmConfig
-from farmd.config.module.proxying import UNIT_PREFIX
+from farmd.config.module.proxying import STATIC_UNIT_PREFIX, UNIT_PREFIX, upstreams
 from farmd.config.module.values import ModuleConfig, ProxySettings
 from farmd.findings.catalogue.proxy import (
+    NGINX_MISSING,
     PROXY_NEW_TARGET_SILENT,
     PROXY_PORT_TAKEN,
     PROXY_TARGET_INVALID,
     PROXY_TARGET_SILENT,
+    SITES_PORT_TAKEN,
+    STATIC_PORT_TAKEN,
 )
 from farmd.host.cgroups import paths_by_id
 from farmd.host.net.listeners import Listener, listeners
@@ -25,9 +29,10 @@ from farmd.model.answers import PlanData
 from farmd.model.measured.traffic import WITH_SESSIONS
 from farmd.model.module_options import ReadyOptions
 from farmd.model.network.rules import Address, Affinity, Protocol
-from farmd.proxy import files
+from farmd.proxy import files, static
 from farmd.proxy.routing import route
-from farmd.proxy.template import ProxySite
+from farmd.proxy.stock_nginx import NGINX_UNIT, is_stock_nginx
+from farmd.proxy.template import ProxyBackends, ProxySite
 
 TEMPLATE = "proxy"
 _REDIRECT = "http-request redirect scheme https code 301 unless { req.hdr(x-forwarded-proto) https }"
@@ -75,9 +80,7 @@ def plan(wanted: ReadyOptions, config: FarmConfig, failing: Collection[str] = ()
 def _affinity_note(config: FarmConfig, application: str) -> str:
     """Return a note on whether the proxy before `application` will keep each visitor on one node."""
     affinities = {rule.affinity for module in config.modules if module.name == application for rule in module.rules}
-    affinities |= {
-        module.request_affinity for module in config.modules if module.proxy and module.proxy.module == application
-    }
+    affinities |= {module.request_affinity for module in config.modules if module.name == application}
     if affinities.isdisjoint(WITH_SESSIONS):
         return (
             "a visitor's requests may reach any node. If sessions live on one node, add `cookie` to the [proxy] table"
@@ -89,29 +92,56 @@ def _affinity_note(config: FarmConfig, application: str) -> str:
 
 
 def proxy_faults(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
-    """Yield an error for each reason why a proxy that is new or changed in `config` could not run on this node.
+    """Yield an error for each reason why a proxy or a site that is new or changed in `config` could not run here.
 
-    `now` is the configuration in force. Runs HAProxy's own check, and looks for ports that are taken or closed.
+    `now` is the configuration in force. Runs HAProxy's own check, and looks for missing programs and for ports that are
+    taken or closed.
     """
-    before = {module.name: module for module in now.modules if module.proxy}
+    before = {module.name: module for module in now.modules}
     for module in config.modules if config.me in config.nodes else ():
         old = before.get(module.name)
-        if not module.proxy or (old and (old.proxy, old.rules) == (module.proxy, module.rules)):
+        if module.site and module.site.static and not (old and old.site == module.site):
+            yield from _static_faults(config, module)
+        if not module.proxy or (old and _proxy_settings(old, now) == _proxy_settings(module, config)):
             continue
         site = ProxySite.of(config, module)
         if old and old.proxy and _leaves_application(config, now, old.proxy, module.proxy):
             yield PROXY_NEW_TARGET_SILENT.error(port=module.proxy.port, old_port=old.proxy.port, me=config.me.name)
         try:
             routing = route(dict.fromkeys(site.addresses, 1), (), site.me, has_canary=False)
-            files.check(site, files.find(site), routing, config.me.name)
+            routings = {ProxyBackends.of(upstream).requests: routing for upstream in site.upstreams}
+            files.check(site, files.find(site), routings, config.me.name)
         except FarmError as error:
             yield error
         for host, port in site.binds:
-            if (other := _listener(ip_address(host), port)) is not None:
-                unit = Path(paths_by_id(["system.slice"]).get(other.cgroup, "")).name.removesuffix(".service")
-                if unit != UNIT_PREFIX + module.name:
-                    program = unit or "another program"
-                    yield PROXY_PORT_TAKEN.error(module=module.name, program=program, port=port, me=config.me.name)
+            program = _listening_unit(ip_address(host), port)
+            if program in (None, UNIT_PREFIX + module.name) or (program == NGINX_UNIT and is_stock_nginx(config)):
+                continue  # farmd stops that nginx when it starts the proxy.
+            kind = PROXY_PORT_TAKEN if module.proxy.module else SITES_PORT_TAKEN
+            yield kind.error(module=module.name, program=program or "another program", port=port, me=config.me.name)
+
+
+def _proxy_settings(module: ModuleConfig, config: FarmConfig) -> object:
+    """Return all settings of the HAProxy of `module` in `config`, for a comparison."""
+    return module.proxy, module.rules, upstreams(module, config.modules)
+
+
+def _static_faults(config: FarmConfig, module: ModuleConfig) -> Iterator[FarmError]:
+    """Yield an error if this node lacks nginx for the `static` folders of `module`, or if nginx's port is taken."""
+    assert module.site is not None
+    me, port = config.me.name, module.site.static_port
+    if not os.access(static.NGINX, os.X_OK):
+        yield NGINX_MISSING.error(module=module.name, me=me)
+    program = _listening_unit(config.me.addresses[0], port)
+    if program not in (None, STATIC_UNIT_PREFIX + module.name):
+        yield STATIC_PORT_TAKEN.error(module=module.name, program=program or "another program", port=port, me=me)
+
+
+def _listening_unit(address: Address, port: int) -> str | None:
+    """Return the service that listens for `address` and `port`; "" if that is no service, and None if none listens."""
+    if (listener := _listener(address, port)) is None:
+        return None
+    return Path(paths_by_id(["system.slice"]).get(listener.cgroup, "")).name.removesuffix(".service")
 
 
 def _leaves_application(config: FarmConfig, now: FarmConfig, old: ProxySettings, new: ProxySettings) -> bool:

@@ -10,7 +10,7 @@ _RULES = r"""    http-request set-var(txn.host) req.fhdr(host)
     http-request set-var(txn.scheme) req.hdr(x-forwarded-proto,1)
     http-request set-var(txn.asked) pathq,bytes(1) if METH_GET
     acl redirects res.fhdr(location) -i -m beg http:// https://
-    http-response set-var(txn.inner) var(txn.host),lower,regsub(:\d+$,),concat(:{port}) if redirects
+    http-response set-var(txn.inner) var(txn.host),lower,regsub(:\d+$,),concat(:,txn.farmd_port) if redirects
     http-response set-var(txn.page) res.fhdr(location),field(4,/,0) if redirects
     acl to_inner_port res.fhdr(location),field(3,/),lower,strcmp(txn.inner) eq 0
     http-response set-header Location %[res.fhdr(location),field(1,:)]://{public} if redirects to_inner_port
@@ -22,10 +22,10 @@ _RULES = r"""    http-request set-var(txn.host) req.fhdr(host)
     http-response set-header Location https://{public} if to_plain_http to_same_site came_secure !to_same_page"""
 
 
-def redirect_rules(application_port: int) -> str:
+def redirect_rules() -> str:
     """Return HAProxy frontend rules that rewrite an application's redirects to the public scheme and port.
 
-    `application_port` is the port behind the proxy. The rules change only a `Location` that names the site which the
-    visitor asked for.
+    The backend sets `txn.farmd_port` to the port behind the proxy. The rules change only a `Location` that names the
+    site which the visitor asked for.
     """
-    return _RULES.format(port=application_port, public="%[var(txn.host)]/%[var(txn.page)]")
+    return _RULES.format(public="%[var(txn.host)]/%[var(txn.page)]")

@@ -5,20 +5,35 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
+from operator import itemgetter
 
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.measured.proxy import NO_REQUESTS, RequestCounts
 from farmd.proxy import template
-from farmd.proxy.routing import ProxyRouting
-from farmd.proxy.template import CHALLENGES, FIRST_CHOICES, NO_ADDRESS, REQUESTS, SOCKET, STREAMS, ProxySite
+from farmd.proxy.template import (
+    CHALLENGES,
+    FIRST_CHOICES,
+    NO_ADDRESS,
+    SECURE_HOSTS,
+    SOCKET,
+    ProxyBackends,
+    ProxySite,
+    Routings,
+)
 
 _ANSWER_S = 2.0
 _COMMANDS_AT_ONCE = 50
 """A line of commands must fit into one of HAProxy's buffers."""
 _MOST_STREAMS = 500
 _GOOD_STATUSES = ("hrsp_1xx", "hrsp_2xx", "hrsp_3xx", "hrsp_4xx")
+_LOST = ("hrsp_5xx", "econ", "eresp")
+_COLUMNS = ("addr", "status", "uweight", "scur", "stot", "rtime", "wredis", "bin", "bout", *_GOOD_STATUSES, *_LOST)
+"""The columns of `show stat` that farmd reads. None of them changes while a server is idle."""
+_MAPS = (FIRST_CHOICES, CHALLENGES, SECURE_HOSTS)
+_SERVER = re.compile(r"id[0-9]+")
 _HAS_STATUS = re.compile(r" meth=\d+ status=[2-5]\d\d ")
 _FIRST_GET = re.compile(
     r"conn_retries=0\b.*?\n +backend=\S+ [^\n]*addr=\S+:(\d+)\n.*? nice=0 .*? meth=[012] status=-1 ", re.DOTALL
@@ -53,40 +68,51 @@ class ProxyReading:
     """By backend, those that have an address."""
     maps: Mapping[str, Mapping[str, str]]
 
-    def counts(self, node: NodeId) -> RequestCounts:
-        """Return the request counts of `node`, summed over both backends."""
-        return sum((servers[node].counts for servers in self.servers.values() if node in servers), NO_REQUESTS)
+    def servers_of(self, backends: ProxyBackends) -> list[Mapping[NodeId, ServerReading]]:
+        """Return the servers in each of one application's `backends`; none in a backend that HAProxy lacks."""
+        return [self.servers.get(name, {}) for name in (backends.requests, backends.streams, backends.static)]
+
+    def counts(self, backends: ProxyBackends, node: NodeId) -> RequestCounts:
+        """Return the request counts of `node`, summed over one application's `backends`."""
+        return sum((servers[node].counts for servers in self.servers_of(backends) if node in servers), NO_REQUESTS)
 
 
 async def read(site: ProxySite) -> ProxyReading:
     """Read the running HAProxy's counters, and the servers and maps that `commands_for` may change."""
-    questions = ["show info", "show stat -1 4 -1", f"show map {FIRST_CHOICES}", f"show map {CHALLENGES}"]
+    questions = ["show info", "show stat -1 4 -1", *(f"show map {name}" for name in _MAPS)]
     # An empty line ends each answer, so an empty answer is one newline.
     answers = re.findall(r"((?:.+\n)*)\n", await ask(site, questions))
     try:
         info, stat, *maps = answers[: len(questions)]
         facts = dict(re.findall(r"^(Pid|description): (.*)", info, re.MULTILINE))
-        entries = [dict(line.split()[1:3] for line in text.splitlines()) for text in maps]
-        by_name = dict(zip((FIRST_CHOICES, CHALLENGES), entries, strict=True))
+        # For a map that it does not use, HAProxy answers with a sentence.
+        entries = [dict(re.findall(r"^0x\S+ (\S+) (\S+)", text, re.MULTILINE)) for text in maps]
+        by_name = dict(zip(_MAPS, entries, strict=True))
         return ProxyReading(int(facts["Pid"]), facts.get("description", ""), _parse_servers(stat), by_name)
     except (LookupError, ValueError) as error:  # It has ended in mid-answer.
         raise OSError(f"HAProxy's answer is incomplete: {error!r}") from error
 
 
 def _parse_servers(stat: str) -> dict[str, dict[NodeId, ServerReading]]:
-    """Parse the CSV of HAProxy's `show stat` into the servers that have an address, by backend and node."""
+    """Parse the CSV of HAProxy's `show stat` into farmd's servers that have an address, by backend and node."""
     head, *lines = stat.splitlines()
     columns = head.removeprefix("# ").split(",")
-    servers: dict[str, dict[NodeId, ServerReading]] = {REQUESTS: {}, STREAMS: {}}
+    places = [columns.index(column) for column in _COLUMNS]
+    pick, last_place = itemgetter(*places), max(places)
+    servers: dict[str, dict[NodeId, ServerReading]] = {}
     for line in lines:
-        if line.partition(",")[0] in servers and f",{NO_ADDRESS}:" not in line:
-            row = dict(zip(columns, line.split(","), strict=False))
-            servers[row["pxname"]][NodeId(int(row["svname"].removeprefix("id")))] = _parse_server(row)
+        backend, server, _ = line.split(",", 2)
+        if _SERVER.fullmatch(server):
+            nodes = servers.setdefault(backend, {})
+            if f",{NO_ADDRESS}:" not in line:
+                nodes[NodeId(int(server.removeprefix("id")))] = _parse_server(pick(line.split(",", last_place + 1)))
     return servers
 
 
-def _parse_server(row: Mapping[str, str]) -> ServerReading:
-    """Convert one row of HAProxy's `show stat` to a `ServerReading`."""
+@lru_cache(maxsize=1024)
+def _parse_server(values: tuple[str, ...]) -> ServerReading:
+    """Convert the `values` of `_COLUMNS` in one row of HAProxy's `show stat` to a `ServerReading`."""
+    row = dict(zip(_COLUMNS, values, strict=True))
 
     def total(*columns: str) -> int:
         """Return the sum of these numeric `columns` of the row; an empty one counts as 0."""
@@ -95,7 +121,7 @@ def _parse_server(row: Mapping[str, str]) -> ServerReading:
     counts = RequestCounts(
         answered=total(*_GOOD_STATUSES),
         repeated=total("wredis"),
-        lost=total("hrsp_5xx", "econ", "eresp"),
+        lost=total(*_LOST),
         bytes_in=total("bin"),
         bytes_out=total("bout"),
     )
@@ -112,47 +138,76 @@ def _parse_server(row: Mapping[str, str]) -> ServerReading:
 
 
 def commands_for(
-    site: ProxySite, reading: ProxyReading, routing: ProxyRouting, challenges: Mapping[str, str]
-) -> Iterator[str]:
-    """Yield the runtime commands that bring HAProxy from `reading` to `routing` and `challenges`.
+    site: ProxySite, reading: ProxyReading, routings: Routings, maps: Mapping[str, Mapping[str, str]]
+) -> list[str]:
+    """Return the runtime commands that bring HAProxy from `reading` to `routings`, and to the entries of `maps`.
 
-    Servers are enabled before others are disabled, so that one is always there.
+    Servers are enabled before others are disabled or get the weight 0, so that one is always there. A backend that
+    HAProxy has not loaded yet is left out.
     """
-    for backend, servers in reading.servers.items():
-        for node, address in site.addresses.items():
-            server = servers.get(node)
-            name = f"{backend}/{template.server_name(node)}"
-            if server is None or server.address != str(address):
-                yield f"set server {name} addr {address}"
-            if node in routing.weights and (server is None or server.weight != routing.weights[node]):
-                yield f"set server {name} weight {routing.weights[node]}"
-    enabled = {node for node, server in reading.servers[REQUESTS].items() if not server.is_disabled}
-    for node in routing.weights.keys() - enabled:
-        yield f"set server {REQUESTS}/{template.server_name(node)} state ready"
-    for name, entries in ((FIRST_CHOICES, template.first_choices(routing)), (CHALLENGES, challenges)):
+    commands: list[str] = []
+    disabling: list[str] = []
+    addresses = {node: str(address) for node, address in site.addresses.items()}
+    for backends in map(ProxyBackends.of, site.upstreams):
+        weights = routings[backends.requests].weights if backends.requests in routings else {}
+        for backend in filter(reading.servers.__contains__, (backends.streams, *backends.awaited)):
+            servers = reading.servers[backend]
+            commands += _server_commands(backend, servers, addresses, weights)
+            silenced = [node for node, server in servers.items() if server.weight and weights.get(node) == 0]
+            disabling += [f"{_set_server(backend, node)} weight 0" for node in silenced]
+            if backend == backends.streams:  # Its servers track the others.
+                continue
+            enabled = {node for node, server in servers.items() if not server.is_disabled}
+            commands += [f"{_set_server(backend, node)} state ready" for node in weights.keys() - enabled]
+            disabling += [f"{_set_server(backend, node)} state maint" for node in enabled - weights.keys()]
+    for name, entries in {FIRST_CHOICES: template.first_choices(routings), **maps}.items():
         present = reading.maps[name]
-        yield from (f"del map {name} {key}" for key in present.keys() - entries.keys())
+        commands += [f"del map {name} {key}" for key in present.keys() - entries.keys()]
         for key, value in entries.items():
             if present.get(key) != value:
-                yield f"{'set' if key in present else 'add'} map {name} {key} {value}"
-    for node in enabled - routing.weights.keys():
-        yield f"set server {REQUESTS}/{template.server_name(node)} state maint"
+                commands.append(f"{'set' if key in present else 'add'} map {name} {key} {value}")
+    return commands + disabling
 
 
-async def repeatable_ports(site: ProxySite, node: NodeId) -> set[int]:
-    """Return the local ports of the requests that wait for an answer of `node`, and that HAProxy would retry."""
-    return {int(first_get[1]) for stream in await _requests_at(site, node) if (first_get := _FIRST_GET.search(stream))}
+def _server_commands(
+    backend: str,
+    servers: Mapping[NodeId, ServerReading],
+    addresses: Mapping[NodeId, str],
+    weights: Mapping[NodeId, int],
+) -> Iterator[str]:
+    """Yield the runtime commands that give the `servers` of `backend` these `addresses` and `weights`.
+
+    A server that may be in use does not get the weight 0 yet.
+    """
+    for node, address in addresses.items():
+        server = servers.get(node)
+        if server is None or server.address != address:
+            yield f"{_set_server(backend, node)} addr {address}"
+        if node in weights and (server is None or (weights[node] and server.weight != weights[node])):
+            yield f"{_set_server(backend, node)} weight {weights[node]}"
 
 
-async def count_answering(site: ProxySite, node: NodeId) -> int:
-    """Return how many requests at a node have an answer that has begun: downloads, and streams of unknown kinds."""
-    return sum(bool(_HAS_STATUS.search(stream)) for stream in await _requests_at(site, node))
+def _set_server(backend: str, node: NodeId) -> str:
+    """Return the beginning of a runtime command that changes the server of `node` in `backend`."""
+    return f"set server {backend}/{template.server_name(node)}"
 
 
-async def _requests_at(site: ProxySite, node: NodeId) -> list[str]:
-    """Return HAProxy's `show sess` text for each request that is under way at `node`, for `_MOST_STREAMS` at most."""
-    at_node = f" be={REQUESTS} srv={template.server_name(node)} "
-    streams = [line.partition(":")[0] for line in (await ask(site, ["show sess"])).splitlines() if at_node in line]
+async def repeatable_ports(site: ProxySite, backend: str, node: NodeId) -> set[int]:
+    """Return the local ports of the requests of `backend` that wait for `node`, and that HAProxy would retry."""
+    streams = await _requests_at(site, [backend], node)
+    return {int(first_get[1]) for stream in streams if (first_get := _FIRST_GET.search(stream))}
+
+
+async def count_answering(site: ProxySite, backends: Collection[str], node: NodeId) -> int:
+    """Return how many requests of `backends` at `node` have an answer that has begun, such as downloads."""
+    return sum(bool(_HAS_STATUS.search(stream)) for stream in await _requests_at(site, backends, node))
+
+
+async def _requests_at(site: ProxySite, backends: Collection[str], node: NodeId) -> list[str]:
+    """Return HAProxy's `show sess` text for each request of `backends` at `node`, for `_MOST_STREAMS` at most."""
+    marks = [f" be={backend} srv={template.server_name(node)} " for backend in backends]
+    lines = (await ask(site, ["show sess"])).splitlines()
+    streams = [line.partition(":")[0] for line in lines if any(mark in line for mark in marks)]
     details = await ask(site, [f"show sess {stream}" for stream in streams[:_MOST_STREAMS]])
     return details.split("\n\n")
 

@@ -12,7 +12,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from farmd.config.farm.values import HTTPS_PORTS, FarmConfig
-from farmd.config.module.proxying import ALIVE_PATH, upstreams
+from farmd.config.module.proxy_text import REDIRECT_ALL
+from farmd.config.module.proxying import ALIVE_PATH, Upstream, upstreams
 from farmd.config.module.values import ModuleConfig, ProxySettings
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.network.rules import Address, Affinity
@@ -22,17 +23,20 @@ from farmd.proxy.routing import DRAWS, ProxyRouting
 CONFIG_FILE = "haproxy.cfg"
 FIRST_CHOICES = "first-choices.map"
 CHALLENGES = "challenges.map"
+HOSTS = "hosts.map"
+"""For each host name, the backend of its requests."""
+SECURE_HOSTS = "secure-hosts.map"
+"""The host names that are redirected to HTTPS."""
 BLOCKED = "blocked.map"
 PASSING = "passing.map"
 """The networks that pass although a block contains them: the nodes, and those that a person has allowed."""
 LISTED = "listed"
-"""The value of a network in `BLOCKED` or `PASSING`."""
+"""The value of a network in `BLOCKED` or `PASSING`, and of a name in `SECURE_HOSTS`."""
 CERTIFICATE_LIST = "tls.list"
 NO_RETRY_LIST = "no-retry.list"
 SOCKET = "admin.sock"
-REQUESTS = "application"
-STREAMS = "streams"
-"""The two backends. Among the requests, WebSockets and event streams would make an idle node look busy."""
+_NOT_FOUND = "site.-unknown"
+"""The backend for unknown host names. No module's name begins with a hyphen."""
 NO_ADDRESS = "0.0.0.0"
 _OWN_REQUESTS = 2
 """With so many requests under way, the own node counts as busy. It also has other proxies' requests, which this one
@@ -42,6 +46,8 @@ _OWN_FILES = 32
 _FILES = ".css .js .mjs .svg .png .jpg .jpeg .gif .webp .avif .ico .woff .woff2"
 _SLOTS = 16
 """Servers come in blocks of so many, by the nodes' numbers. So a node that joins needs no reload."""
+_SITE_SLOTS = 4
+"""The same for a site. There may be many, and farmd reads each server's counters every second."""
 _LEAST_CLIENT_TIMEOUT_MS = 75_000
 _ACME = "/.well-known/acme-challenge/"
 
@@ -74,7 +80,6 @@ defaults
     timeout tunnel 1h
     # At a reload, an idle connection gets one more answer. Its next request could cross the graceful reload.
     option idle-close-on-response
-    balance {balance}
     retries 1
     option redispatch 1
     # Not after a timeout, be it this one or the web server's 504: a slow page would only run twice.
@@ -83,27 +88,7 @@ defaults
     # Idle connections are closed before the application closes them, which a POST could cross.
     default-server source {own_address} pool-purge-delay 500ms{cookie}
 
-backend {requests}
-    stick-table type integer size 1 store http_fail_rate(1s)
-    # Repeats that fail, too, may be five a second and a fifth of all requests.
-    http-request set-var(txn.futile) int(0),table_http_fail_rate({requests}),sub(5),mul(5)
-    http-request set-var(txn.repeats) bool(1) if METH_GET || METH_OPTIONS
-    http-request unset-var(txn.repeats) if {{ be_sess_rate,sub(txn.futile) lt 0 }} || {{ var(txn.once) -m found }}
-    # `show sess` lists the nice value, so farmd can tell the GETs that would not be retried.
-    http-request set-nice 1 if {{ method GET HEAD OPTIONS }} !{{ var(txn.repeats) -m found }}
-    http-request disable-l7-retry unless {{ var(txn.repeats) -m found }}
-    http-request track-sc2 int(0) if {{ var(txn.repeats) -m found }}
-    use-server {own} if {{ var(txn.first) -m str own }} {{ srv_conn({own}) lt {own_requests} }}
-    use-server {own} if {{ var(txn.first) -m str own }} {{ srv_conn({own}) lt {own_files} }} {{ path_end {files} }}
-    use-server %[var(txn.first)] if {{ var(txn.first) -m beg id }}
-{request_servers}
-
-backend {streams}
-    timeout server 1h
-    http-request disable-l7-retry if !METH_GET || {{ var(txn.once) -m found }}
-    use-server %[var(txn.first)] if {{ var(txn.first) -m beg id }}
-{stream_servers}
-
+{backends}
 frontend site
 {binds}
     http-request return status 200 if {{ path {alive} }} {{ src_is_local }}
@@ -112,14 +97,62 @@ frontend site
     http-request return content-type text/plain lf-string %[var(txn.proof)] if {{ var(txn.proof) -m found }}
 {forwarded}{refuse_blocked}
     http-request set-header X-Forwarded-For %[src]
-    http-request set-header X-Real-IP %[src]
+    http-request set-header X-Real-IP %[src]{find_site}
 {redirects}
-    http-request set-var(txn.first) rand({draws}),map_int({first_choices},own){if_drawn}{set_cookie}{no_retry}
-    default_backend {requests}
+    http-request set-var(txn.first) rand({draws}),concat(,txn.farmd_draw),map({first_choices},own){if_drawn}{more_rules}
+    default_backend {default_backend}
 {frontend_lines}
-    use_backend {streams} if {{ req.hdr(upgrade) -m found }} || {{ req.hdr(accept) -m beg text/event-stream }}
+    acl farmd_stream req.hdr(upgrade) -m found
+    acl farmd_stream req.hdr(accept) -m beg text/event-stream
+{choose_backend}
 {sections}
 """
+_BACKENDS = """\
+backend {requests}
+    balance {balance}
+    stick-table type integer size 1 store http_fail_rate(1s)
+    http-request set-var(txn.farmd_port) str({port})
+    # Repeats that fail, too, may be five a second and a fifth of all requests.
+    http-request set-var(txn.futile) int(0),table_http_fail_rate({requests}),sub(5),mul(5)
+    http-request set-var(txn.repeats) bool(1) if METH_GET || METH_OPTIONS
+    http-request unset-var(txn.repeats) if {{ be_sess_rate,sub(txn.futile) lt 0 }} || {{ var(txn.once) -m found }}
+    # `show sess` lists the nice value, so farmd can tell the GETs that would not be retried.
+    http-request set-nice 1 if {{ method GET HEAD OPTIONS }} !{{ var(txn.repeats) -m found }}
+    http-request disable-l7-retry unless {{ var(txn.repeats) -m found }}
+    http-request track-sc2 int(0) if {{ var(txn.repeats) -m found }}{prefer_own}{prefer_drawn}
+{request_servers}
+
+backend {streams}
+    balance {balance}
+    timeout server 1h
+    http-request set-var(txn.farmd_port) str({port})
+    http-request disable-l7-retry if !METH_GET || {{ var(txn.once) -m found }}{prefer_drawn}
+{stream_servers}
+"""
+_STATIC_BACKEND = """
+backend {static}
+    balance {balance}
+    http-request set-var(txn.farmd_port) str({port})
+    http-request disable-l7-retry if {{ var(txn.once) -m found }}{prefer_own}{prefer_drawn}
+{servers}
+"""
+_PREFER_OWN = """
+    use-server {own} if {{ var(txn.first) -m str own }} {{ srv_conn({own}) lt {most} }}"""
+_PREFER_DRAWN = """
+    use-server %[var(txn.first)] if { var(txn.first) -m beg id }"""
+_NOT_FOUND_BACKEND = f"""\
+backend {_NOT_FOUND}
+    http-request return status 404 content-type text/plain string "No site has this name.\\n"
+"""
+_FIND_SITE = f"""
+    http-request set-var(txn.farmd_host) req.fhdr(host),field(1,:),rtrim(.),lower
+    http-request set-var(txn.farmd_site) var(txn.farmd_host),map({HOSTS})
+    http-request set-var(txn.farmd_draw) var(txn.farmd_site) if {{ var(txn.farmd_site) -m beg site. }}
+    acl farmd_secure var(txn.farmd_host),map({SECURE_HOSTS}) -m found"""
+_TO_HTTPS = """
+    acl farmd_plain req.hdr(x-forwarded-proto) -m str http
+    http-request redirect prefix https://%[var(txn.farmd_host)]{port} code 301 if farmd_secure farmd_plain METH_GET
+    http-request redirect prefix https://%[var(txn.farmd_host)]{port} code 308 if farmd_secure farmd_plain"""
 _SET_COOKIE = """
     # `cookie insert` alone would set none where `use-server` has chosen.
     http-request set-var(txn.cookie) req.cook({name})
@@ -142,6 +175,29 @@ _FORGEABLE = ("Forwarded", "X-Forwarded-Host", "X-Forwarded-Port", "X-Forwarded-
 
 
 @dataclass(frozen=True, slots=True)
+class ProxyBackends:
+    """The names of HAProxy's backends for one application."""
+
+    requests: str
+    streams: str
+    """Among the requests, WebSockets and event streams would make an idle node look busy."""
+    static: str
+    """Empty if the application has no `static`."""
+
+    @classmethod
+    def of(cls, upstream: Upstream) -> ProxyBackends:
+        """Return the names for `upstream`. Those of the proxy's `to` are fixed, because `lines` may use them."""
+        site = f"site.{upstream.module}"
+        static = f"{site}.static" if upstream.static else ""
+        return cls("application", "streams", static) if upstream.is_default else cls(site, f"{site}.streams", static)
+
+    @property
+    def awaited(self) -> tuple[str, ...]:
+        """The backends for whose requests a drain waits. Each has checks, and servers that farmd enables."""
+        return (self.requests, self.static) if self.static else (self.requests,)
+
+
+@dataclass(frozen=True, slots=True)
 class ProxySite:
     """The settings of one node's HAProxy. Changing them takes a reload, except for `addresses`."""
 
@@ -151,7 +207,7 @@ class ProxySite:
     me: NodeId
     addresses: Mapping[NodeId, Address]
     folder: Path
-    affinity: Affinity = Affinity.CLIENT_IP_PORT
+    upstreams: Sequence[Upstream]
 
     @classmethod
     def of(cls, config: FarmConfig, module: ModuleConfig) -> ProxySite:
@@ -160,23 +216,32 @@ class ProxySite:
         binds = sorted({(config.local_address_for(str(rule.vip)), rule.ports[0]) for rule in module.rules})
         addresses = {node.id: node.addresses[0] for node in config.nodes}
         folder = config.run_dir / "proxy" / module.name
-        affinity = next((app.affinity for app in upstreams(module, config.modules)), Affinity.CLIENT_IP_PORT)
-        return cls(module.name, module.proxy, binds, config.me.id, addresses, folder, affinity)
-
-    @property
-    def keeps_addresses(self) -> bool:
-        """Whether a hash of the client's address chooses the node, and not the nodes' load."""
-        return self.affinity in _ADDRESS_MASKS
+        return cls(module.name, module.proxy, binds, config.me.id, addresses, folder, upstreams(module, config.modules))
 
     @property
     def has_tls(self) -> bool:
-        """Whether the proxy listens on an HTTPS port, and so needs certificates."""
+        """Whether the proxy listens on an HTTPS port, and so serves certificates."""
         return any(port in HTTPS_PORTS for _, port in self.binds)
 
     @property
-    def slots(self) -> list[NodeId]:
-        """The node ids for which HAProxy has a server, including spare ones for nodes that may join."""
-        return [NodeId(number) for number in range(_SLOTS * (max(self.addresses) // _SLOTS + 1))]
+    def hosts(self) -> dict[str, str]:
+        """The host names of all sites, each with the backend for its requests."""
+        return {host: ProxyBackends.of(upstream).requests for upstream in self.upstreams for host in upstream.hosts}
+
+    @property
+    def needs_certificate(self) -> bool:
+        """Whether the proxy cannot run without a certificate. With sites it can: they get theirs through it."""
+        is_only_tls = all(port in HTTPS_PORTS for _, port in self.binds)
+        return is_only_tls or (self.has_tls and bool(self.settings.module) and not self.hosts)
+
+
+Routings = Mapping[str, ProxyRouting]
+"""By the backend of an application's requests, where they go. An application that is missing gets none."""
+
+
+def keeps_addresses(upstream: Upstream) -> bool:
+    """Return whether a hash of the client's address chooses the node of `upstream`, and not the nodes' load."""
+    return upstream.affinity in _ADDRESS_MASKS
 
 
 def server_name(node: NodeId) -> str:
@@ -184,23 +249,37 @@ def server_name(node: NodeId) -> str:
     return f"id{node}"
 
 
-def first_choices(routing: ProxyRouting) -> dict[str, str]:
-    """Return the entries of the map `FIRST_CHOICES`: for each random draw, the preferred server or "any"."""
-    return {str(draw): "any" if node is None else server_name(node) for draw, node in routing.first_choices.items()}
+def first_choices(routings: Routings) -> dict[str, str]:
+    """Return the entries of the map `FIRST_CHOICES`: for each random draw, the preferred server or "any".
+
+    A site's draws end in the name of its backend.
+    """
+    entries = {}
+    for backend, routing in routings.items():
+        suffix = backend if backend.startswith("site.") else ""
+        for draw, node in routing.first_choices.items():
+            entries[f"{draw}{suffix}"] = "any" if node is None else server_name(node)
+    return entries
 
 
-def render(site: ProxySite, routing: ProxyRouting | None, digest: str) -> str:
-    """Return the text of haproxy.cfg for `site`. Without `routing`, all servers are disabled.
+def render(site: ProxySite, routings: Routings, digest: str, *, has_certificates: bool = True) -> str:
+    """Return the text of haproxy.cfg for `site`. The servers of an application that `routings` lacks are disabled.
 
-    `digest` becomes HAProxy's `description`, by which farmd tells which files a running process has loaded.
+    `digest` becomes HAProxy's `description`, by which farmd tells which files a running process has loaded. Unless it
+    `has_certificates`, its HTTPS ports refuse each handshake.
     """
     settings = site.settings
-    binds = []
-    for host, port in site.binds:
-        tls = f" ssl crt-list {CERTIFICATE_LIST} alpn h2,http/1.1" if port in HTTPS_PORTS else ""
-        binds.append(f"    bind {host}:{port}{tls}")
+    # HAProxy takes an empty list of certificates only with `strict-sni`.
+    tls = f" ssl crt-list {CERTIFICATE_LIST} alpn h2,http/1.1{'' if has_certificates else ' strict-sni'}"
+    binds = [f"    bind {host}:{port}{tls if port in HTTPS_PORTS else ''}" for host, port in site.binds]
     section = _SECTION.search(settings.lines)
     frontend_end = section.start() if section else len(settings.lines)
+    frontend_lines = settings.lines[:frontend_end]
+    if site.hosts:  # A site is redirected only once it has a certificate.
+        frontend_lines = frontend_lines.replace(REDIRECT_ALL, f"{REDIRECT_ALL} || {{ var(txn.farmd_site) -m found }}")
+    backends = [_backend_sections(site, upstream, routings) for upstream in site.upstreams]
+    default = next((ProxyBackends.of(upstream).requests for upstream in site.upstreams if upstream.is_default), "")
+    set_cookie = _SET_COOKIE.format(name=settings.cookie, secure="; Secure" * site.has_tls) if settings.cookie else ""
     return _TEXT.format(
         module=site.module,
         digest=digest,
@@ -209,70 +288,97 @@ def render(site: ProxySite, routing: ProxyRouting | None, digest: str) -> str:
         client_timeout_ms=max(round(1000 * settings.timeout_s), _LEAST_CLIENT_TIMEOUT_MS),
         own_address=f"{site.addresses[site.me]}:",
         cookie=f"\n    cookie {settings.cookie} insert indirect preserve" if settings.cookie else "",
-        set_cookie=_SET_COOKIE.format(name=settings.cookie, secure="; Secure" * site.has_tls)
-        if settings.cookie
-        else "",
-        balance=_balance(site),
-        if_drawn=_draw_condition(site),
-        refuse_blocked=_REFUSE_BLOCKED if settings.trusted_proxies else "",
-        no_retry=_NO_RETRY if settings.no_retry else "",
-        requests=REQUESTS,
-        streams=STREAMS,
-        own=server_name(site.me),
-        own_requests=_OWN_REQUESTS,
-        own_files=_OWN_FILES,
-        files=_FILES,
-        request_servers=_server_lines(site, routing, REQUESTS),
-        stream_servers=_server_lines(site, routing, STREAMS),
+        backends="\n".join(backends if default else [*backends, _NOT_FOUND_BACKEND]),
         binds="\n".join(binds),
         alive=ALIVE_PATH,
         acme=_ACME,
         challenges=CHALLENGES,
         forwarded="\n".join(f"    {line}" for line in _forwarded_rules(settings.trusted_proxies)),
-        redirects=redirect_rules(settings.port),
+        refuse_blocked=_REFUSE_BLOCKED if settings.trusted_proxies else "",
+        find_site=_site_rules(site),
+        redirects=redirect_rules(),
         draws=DRAWS,
         first_choices=FIRST_CHOICES,
-        frontend_lines=settings.lines[:frontend_end],
+        if_drawn=f" unless {{ req.cook({settings.cookie}) -m found }}" if settings.cookie else "",
+        more_rules=set_cookie + (_NO_RETRY if settings.no_retry else ""),
+        default_backend=default or _NOT_FOUND,
+        frontend_lines=frontend_lines,
+        choose_backend="\n".join(f"    {line}" for line in _backend_rules(site)),
         sections=settings.lines[frontend_end:],
     )
 
 
-def _balance(site: ProxySite) -> str:
-    """Return the arguments of HAProxy's `balance` directive: a hash of the client's address, or `leastconn`.
-
-    A consistent hash is the same in all proxies, and moves few clients at a change.
-    """
-    if site.keeps_addresses:
-        return f"hash src,ipmask({_ADDRESS_MASKS[site.affinity]})\n    hash-type consistent"
-    return "leastconn"
-
-
-def _draw_condition(site: ProxySite) -> str:
-    """Return the HAProxy condition that ends the rule which draws a request's preferred server; "" for always.
-
-    There is no draw if a hash of the address chooses the node, nor for a request with the proxy's cookie.
-    """
-    if site.keeps_addresses:
-        return " if FALSE"  # The rule stays, because farmd reads its map.
-    return f" unless {{ req.cook({site.settings.cookie}) -m found }}" if site.settings.cookie else ""
+def _site_rules(site: ProxySite) -> str:
+    """Return the HAProxy rules that look a request's host name up, and redirect it to HTTPS; "" without any site."""
+    if not site.hosts:
+        return ""
+    if not site.has_tls:
+        return _FIND_SITE
+    port = min(port for _, port in site.binds if port in HTTPS_PORTS)
+    return _FIND_SITE + _TO_HTTPS.format(port="" if port == 443 else f":{port}")
 
 
-def _server_lines(site: ProxySite, routing: ProxyRouting | None, backend: str) -> str:
-    """Return the `server` lines of an HAProxy `backend`, one for each node id in `site.slots`.
+def _backend_rules(site: ProxySite) -> list[str]:
+    """Return the HAProxy rules that choose a request's backend, unless that is the default one."""
+    lines = []
+    for upstream in sorted(site.upstreams, key=lambda upstream: upstream.is_default):
+        backends = ProxyBackends.of(upstream)
+        if_own = "if" if upstream.is_default else f"if {{ var(txn.farmd_site) -m str {backends.requests} }}"
+        lines.append(f"use_backend {backends.streams} {if_own} farmd_stream")
+        if upstream.static:  # While no node's nginx runs, the application is asked.
+            is_static = f"METH_GET {{ path_beg {' '.join(upstream.static)} }} {{ nbsrv({backends.static}) gt 0 }}"
+            lines.append(f"use_backend {backends.static} {if_own} {is_static}")
+        if not upstream.is_default:
+            lines.append(f"use_backend {backends.requests} {if_own}")
+    return lines
+
+
+def _backend_sections(site: ProxySite, upstream: Upstream, routings: Routings) -> str:
+    """Return the `backend` sections of HAProxy for the application `upstream`."""
+    backends = ProxyBackends.of(upstream)
+    routing = routings.get(backends.requests)
+    own = server_name(site.me)
+    prefer_for_files = _PREFER_OWN.format(own=own, most=_OWN_FILES)
+    prefer_own = _PREFER_OWN.format(own=own, most=_OWN_REQUESTS) + f"{prefer_for_files} {{ path_end {_FILES} }}"
+    prefer_drawn = _PREFER_DRAWN
+    balance = "leastconn"
+    if keeps_addresses(upstream):  # A consistent hash is the same in all proxies, and moves few clients at a change.
+        balance = f"hash src,ipmask({_ADDRESS_MASKS[upstream.affinity]})\n    hash-type consistent"
+        prefer_own = prefer_for_files = prefer_drawn = ""
+    common = {"balance": balance, "port": upstream.port, "prefer_drawn": prefer_drawn}
+    text = _BACKENDS.format(
+        **common,
+        requests=backends.requests,
+        streams=backends.streams,
+        prefer_own=prefer_own,
+        request_servers=_server_lines(site, upstream, routing, upstream.port),
+        stream_servers=_server_lines(site, upstream, routing, upstream.port, tracked=backends.requests),
+    )
+    if upstream.static:
+        servers = _server_lines(site, upstream, routing, upstream.static_port)
+        text += _STATIC_BACKEND.format(**common, static=backends.static, prefer_own=prefer_for_files, servers=servers)
+    return text
+
+
+def _server_lines(
+    site: ProxySite, upstream: Upstream, routing: ProxyRouting | None, port: int, tracked: str = ""
+) -> str:
+    """Return the `server` lines of a backend at `port` of `upstream`: one for each node, and spare ones.
 
     Only the nodes in `routing` are enabled. Their checks only connect: a page that fails or hangs on all nodes must not
-    take them all out.
+    take them all out. With the backend `tracked`, each server has the state of its namesake there instead.
     """
+    block = _SLOTS if upstream.is_default else _SITE_SLOTS
     lines = []
-    for node in site.slots:
+    for node in map(NodeId, range(block * (max(site.addresses) // block + 1))):
         name = server_name(node)
         address = site.addresses.get(node, NO_ADDRESS) if routing else NO_ADDRESS
-        words = ["server", name, f"{address}:{site.settings.port}"]
-        words += ["check inter 1s fall 2 rise 1"] if backend == REQUESTS else [f"track {REQUESTS}/{name}"]
+        words = ["server", name, f"{address}:{port}"]
+        words += [f"track {tracked}/{name}"] if tracked else ["check inter 1s fall 2 rise 1"]
         words += [f"cookie {name}"] if site.settings.cookie else []
         if routing and node in routing.weights:
             words.append(f"weight {routing.weights[node]}")
-        elif backend == REQUESTS:
+        elif not tracked:
             words.append("disabled")
         lines.append("    " + " ".join(words))
     return "\n".join(lines)

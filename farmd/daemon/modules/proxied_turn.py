@@ -14,6 +14,7 @@ from farmd.balancing.tallies import Symptom, Votes
 from farmd.base.errors import FarmError
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
+from farmd.config.module.proxying import upstreams
 from farmd.daemon.network.proxies import NodeProxies
 from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.runtime.peers import ClusterNodes
@@ -98,7 +99,8 @@ class ProxiedTurn:
         config = self._config
         asked = {node.id: node.name for node in config.nodes if node.id in now.report.heard}
         answers = await self._nodes.call_all("GET", "/v1/proxies", within_s=_PEERS_S, only=asked)
-        fronts = {module.name for module in config.modules if module.proxy and module.proxy.module in names}
+        applications = [module for module in config.modules if module.name in names]
+        fronts = {module.name for module in config.modules if upstreams(module, applications)}
         count = answering = 0
         for node, name in asked.items():
             answer = answers[name]

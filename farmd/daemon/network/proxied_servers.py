@@ -19,7 +19,7 @@ from farmd.base.net.codec import from_json, to_json
 from farmd.base.net.tcp_probe import refusal
 from farmd.base.phrases import some_of
 from farmd.config.farm.values import FarmConfig
-from farmd.config.module.proxying import public_entry
+from farmd.config.module.proxying import public_entry, upstreams
 from farmd.config.shared_paths import PROXY_SETTINGS_FILE
 from farmd.daemon.policy.eligibility import MET, unknown
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
@@ -93,12 +93,14 @@ class ProxiedServers(FormerProxiedServers):
         """The groups that wait, each with the port that has to be open first. A proxy's group needs none."""
         groups = {group.name: group.index for group in config.groups}
         schemes = {}
+        # A web server that an application starts is its own, and farmd must not run its settings as root.
+        hand_written = [module for module in config.modules if not module.application]
         for module in config.modules if config.me.role is Role.NODE and systemd.present() else ():
-            if module.proxy:
-                port = str(module.proxy.port)
+            for upstream in upstreams(module, hand_written):
+                port = str(upstream.port)
                 schemes[port] = public_entry(module).scheme
-                self._applications[port] = module.proxy.module
-                ports = {module.name: "", module.proxy.module: port}
+                self._applications[port] = upstream.module
+                ports = {module.name: "", upstream.module: port}
                 self._held_groups |= {groups[name]: ports[name] for name in ports if name in groups}
         for group in self._held_groups:
             eligibility.report(group, _CONDITION, unknown("the server behind the proxy has not been examined yet"))

@@ -12,6 +12,13 @@ HAPROXY_MISSING = refusal(
     "Install it on every node, with `apt install haproxy` or `dnf install haproxy`",
     runbook="proxy",
 )
+NGINX_MISSING = refusal(
+    "nginx-missing",
+    "module {module}",
+    "its static files need nginx, which is not installed on {me}",
+    "Install it on every node, with `apt install nginx` or `dnf install nginx`",
+    runbook="proxy",
+)
 HAPROXY_REJECTS = refusal(
     "proxy-settings-invalid",
     "module {module}",
@@ -35,6 +42,13 @@ PROXY_PORT_TAKEN = refusal(
     "Let it listen on another port, such as 8080, on every node. Or give the proxy other ports with --port",
     runbook="proxy",
 )
+SITES_PORT_TAKEN = PROXY_PORT_TAKEN.variant(
+    remedy="If nobody needs it, stop it on every node with `systemctl disable --now`. Otherwise let it listen on "
+    "port 8080, and give it its host names with `farmctl module add proxy --to MODULE:8080 --host NAME`",
+)
+STATIC_PORT_TAKEN = PROXY_PORT_TAKEN.variant(
+    remedy="The nginx for its static files needs that port. Free it, or set `static_port` in the [site] table"
+)
 PROXY_TARGET_INVALID = refusal(
     "proxy-target-invalid",
     "--to",
@@ -55,6 +69,13 @@ PROXY_OUTDATED = error(
     runbook="proxy",
     after_s=10.0,
     logged_as="proxy.outdated",
+)
+SITE_WITHOUT_PROXY = warning(
+    "site-without-proxy",
+    "nothing sends {module} the requests for its host names, because the cluster has no proxy",
+    "Add one with `farmctl module add proxy`",
+    runbook="proxy",
+    after_s=30.0,
 )
 PROXY_CERTIFICATE_EXPIRES = warning(
     "proxy-certificate-expires",

@@ -3,8 +3,9 @@
 
 from __future__ import annotations
 
-from dataclasses import astuple, dataclass
+from dataclasses import dataclass, fields
 from enum import StrEnum
+from operator import add, attrgetter, sub
 from typing import NotRequired, TypedDict
 
 
@@ -32,12 +33,18 @@ class RequestCounts:
         return self.answered + self.failed
 
     def __add__(self, other: RequestCounts) -> RequestCounts:
-        return RequestCounts(*(own + theirs for own, theirs in zip(astuple(self), astuple(other), strict=True)))
+        return RequestCounts(*map(add, _values(self), _values(other)))
 
     def __sub__(self, other: RequestCounts) -> RequestCounts:
-        return RequestCounts(*(own - theirs for own, theirs in zip(astuple(self), astuple(other), strict=True)))
+        return RequestCounts(*map(sub, _values(self), _values(other)))
+
+    def as_data(self) -> dict[str, int]:
+        """Return the counts by their names, for JSON."""
+        return dict(zip(_NAMES, _values(self), strict=True))
 
 
+_NAMES = [field.name for field in fields(RequestCounts)]
+_values = attrgetter(*_NAMES)  # `astuple` takes fifty times as long, for each site and node, every second.
 NO_REQUESTS = RequestCounts()
 
 
@@ -74,7 +81,7 @@ class ProxiedNodeData(TypedDict):
 
 
 class ProxyData(TypedDict):
-    """A module's HAProxy that runs on the answering node."""
+    """One application behind a module's HAProxy that runs on the answering node."""
 
     module: str
     application: str

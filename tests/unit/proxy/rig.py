@@ -33,22 +33,28 @@ PORT, TLS_PORT, APPLICATION_PORT = 18080, 8443, 18000
 NODES = ("node1", "node2", "node3")
 
 
-def proxy_config(folder, settings="", ports=(PORT,), nodes=NODES, affinity=Affinity.CLIENT_IP_PORT):
-    """A cluster whose group 0 is the application's."""
+def proxy_config(
+    folder, settings="", ports=(PORT,), nodes=NODES, affinity=Affinity.CLIENT_IP_PORT, sites=(), has_to=True
+):
+    """A cluster whose group 0 is that of the application `shop`. The groups of `sites`, texts by name, begin at 2."""
     rules = "".join(f"[[rule]]\nport = {port}\n" for port in ports)
-    text = f'[proxy]\nto = "shop:{APPLICATION_PORT}"\n{settings}\n[[vip]]\naddress = "192.0.2.100"\n{rules}'
+    to = f'to = "shop:{APPLICATION_PORT}"' if has_to else ""
+    text = f'[proxy]\n{to}\n{settings}\n[[vip]]\naddress = "192.0.2.100"\n{rules}'
     proxy = parse_module(text, Path("/modules/proxy/module.toml"))
     proxy = replace(proxy, vips=(ip_address(VIP),), rules=tuple(replace(r, vip=ip_address(VIP)) for r in proxy.rules))
     shop = parse_module('services = ["shop"]', Path("/modules/shop/module.toml"))
+    others = [parse_module(text, Path("/modules", name, "module.toml")) for name, text in dict(sites).items()]
     config = farms.config(folder)
     members = [replace(node, addresses=(ip_address(f"{NETWORK}.{node.id + 1}"),)) for node in config.members]
+    names = ("shop", "proxy", *sites)
     return replace(
         config,
         me=members[0],
         members=tuple(member for member in members if member.name in nodes),
-        modules=tuple(behind_proxies([proxy, replace(shop, request_affinity=affinity)])),
+        modules=tuple(behind_proxies([proxy, replace(shop, request_affinity=affinity), *others])),
         vips=proxy.vips,
-        groups=(Group(0, "shop"), Group(1, "proxy")),
+        groups=tuple(Group(index, name) for index, name in enumerate(names)),
+        weights=config.weights[:1] * len(names),
         rules=tuple(Rule(1, "web", rule.vip, rule.protocol, rule.ports[0], rule.affinity, 1) for rule in proxy.rules),
     )
 
@@ -99,6 +105,10 @@ class Reply:
         return self.headers.get("node")
 
 
+def _table(weights):
+    return weights_table(dict(zip(farms.NODES, weights, strict=True)))
+
+
 class ProxyRig:
     def __init__(self, folder):
         self.folder = folder
@@ -111,7 +121,9 @@ class ProxyRig:
     @asynccontextmanager
     async def farmd(self, *arguments, **more):
         """One life of the daemon. HAProxy outlives it."""
-        config = proxy_config(self.folder, *arguments, **more)
+        self.config = config = proxy_config(self.folder, *arguments, **more)
+        if view := self.engine.report.return_value.view:
+            self._show_view(view, view.weights[0], {})
         self.proxies = NodeProxies(config, self.engine, self, lambda kind, *_: self.events.append(kind))
         if not hasattr(self, "haproxy"):
             await self.proxies.before_start("proxy")
@@ -119,7 +131,7 @@ class ProxyRig:
                 [files.HAPROXY, "-W", "-db", "-f", self.folder / "proxy/proxy/haproxy.cfg"], start_new_session=True
             )
         async with in_background(self.proxies.run()):
-            await until(lambda: self.proxies._data() or self.haproxy.poll() is not None)
+            await until(lambda: self.proxies._proxies["proxy"]._is_running or self.haproxy.poll() is not None)
             assert self.haproxy.poll() is None
             yield self
 
@@ -133,17 +145,27 @@ class ProxyRig:
         self.haproxy.send_signal(signal.SIGUSR2)
         return True
 
-    async def give(self, weights, members=farms.NODES):
-        """A new view, with these weights of the application. Returns when the proxy has it."""
-        view = farms.view(frozenset(members))
-        table = weights_table(dict(zip(farms.NODES, weights, strict=True)))
-        self.engine.report.return_value = farms.report(replace(view, weights=(table, view.weights[1])))
+    async def give(self, weights, members=farms.NODES, **of_sites):
+        """A new view, with these weights of `shop` and of other sites. Returns when the proxy has it."""
+        self._show_view(farms.view(frozenset(members)), _table(weights), of_sites)
         self.proxies.on_event(EventType.VIEW_STARTED, {})
         await self.proxies._list()
 
-    async def of(self, node):
+    def _show_view(self, view, of_shop, of_sites):
+        tables = [_table(of_sites.get(group.name, (100, 100, 100))) for group in self.config.groups[1:]]
+        self.engine.report.return_value = replace(farms.report(view), view=replace(view, weights=(of_shop, *tables)))
+
+    async def listen(self, site, port):
+        """Start another application on each node, and return them by node. Their answers name `site` and the node."""
+        applications = {name: Application(f"{site} {name}") for name in NODES}
+        for number, (name, application) in enumerate(applications.items(), 1):
+            application.runs.set()
+            self.listeners[site, name] = await asyncio.start_server(application.serve, f"{NETWORK}.{number}", port)
+        return applications
+
+    async def of(self, node, application="shop"):
         """What the proxy says of a node now."""
-        (proxy,) = (await self.proxies._list())["proxies"]
+        (proxy,) = (data for data in (await self.proxies._list())["proxies"] if data["application"] == application)
         return next(data for data in proxy["nodes"] if data["node"] == node)
 
     async def ask(self, method="GET", path="/page", *lines, source="127.0.0.1", port=PORT, host="shop"):
@@ -158,9 +180,9 @@ class ProxyRig:
                 headers["certificate"] = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
             return Reply(int(first.split()[1]), headers, body.decode())
 
-    async def nodes_of(self, count, *request):
+    async def nodes_of(self, count, *request, **options):
         """Who answers so many requests, one after the other."""
-        return Counter([(await self.ask(*request)).node for _ in range(count)])
+        return Counter([(await self.ask(*request, **options)).node for _ in range(count)])
 
     def seen(self, method, path):
         """How often each node's application has got this request."""

@@ -20,8 +20,7 @@ async def test_a_busy_node_gets_no_new_requests_and_keeps_those_that_it_has():
     async with proxy_rig() as rig, rig.farmd():
         rig.applications["node1"].runs.clear()
         reports = [asyncio.create_task(rig.ask("GET", "/report")) for _ in range(2)]
-        proxy = rig.proxies._proxies["proxy"]
-        await until(lambda: (data := proxy.data()) and data["nodes"][0]["standing"] == "hangs")
+        await until(lambda: any(data["nodes"][0]["standing"] == "hangs" for data in rig.proxies._data()))
         assert "node1" not in await rig.nodes_of(5, "GET", "/logo.svg")
         rig.applications["node1"].runs.set()
         assert [reply.node for reply in await asyncio.gather(*reports)] == ["node1"] * 2
@@ -31,7 +30,7 @@ async def test_a_busy_node_gets_no_new_requests_and_keeps_those_that_it_has():
 async def test_a_proxy_that_cannot_be_asked_may_have_requests_at_this_node(monkeypatch):
     monkeypatch.setattr(stalls, "stalled_groups", lambda _: [])
     async with proxy_rig() as rig, rig.farmd():
-        proxy = rig.proxies._proxies["proxy"]
+        (proxy,) = rig.proxies._proxies["proxy"].applications
         answers = {"node1": SimpleNamespace(data=await rig.proxies._list())}
         rig.call_all = AsyncMock(return_value=answers)
         assert await rig.proxies.busy_limit_s(proxy.group, farms.NODES) == 0
