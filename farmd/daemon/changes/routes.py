@@ -272,8 +272,9 @@ class ConfigurationRoutes(Controller):
         is_verdict = bool(body.confirm) or (body.revision is not None and body.only is None)
         firsts = {body.data_of: body.data_on, **(body.first_primaries or {})}
         contents = [MirrorContent(module, str(node)) for module, node in firsts.items() if module]
+        operation = None if body.confirm else _operation_of(request)  # Without the confirmation, an undo would come.
         made = await coordinator.change(
-            make, by, alone=alone, is_verdict=is_verdict, confirm_s=confirm_s, contents=contents
+            make, by, operation=operation, alone=alone, is_verdict=is_verdict, confirm_s=confirm_s, contents=contents
         )
         node_notes = paragraphs(node_warnings(self._config, after, is_applied=made.new != made.old))
         if made.new == made.old:
@@ -292,11 +293,12 @@ class ConfigurationRoutes(Controller):
             text += f". If farmd is stopped on {listed(serving)}, start it: the change may wait for that"
         return _change_answer(made.new, text + node_notes, changes) | {"later": made.later}
 
-    async def _compare(self, _: Request, body: DifferenceBody) -> Mapping[str, Any]:
+    async def _compare(self, request: Request, body: DifferenceBody) -> Mapping[str, Any]:
         """Check a change without making it, and return what it would change. With `ask_all`, all nodes check it."""
         newest = await asyncio.to_thread(self._coordinator.basis)
         if body.is_removal:
             check_confirmed(newest)  # farmctl asks this before it drains the node, or stops the module.
+            await self._coordinator.refuse_during_operation(_operation_of(request))
         view = await self._view()
         files, why = await asyncio.to_thread(self._reviewed_files, body, newest)
         serving = None if view is None else Prediction(self._config, view)
@@ -444,6 +446,11 @@ class ConfigurationRoutes(Controller):
         newest = await asyncio.to_thread(self._coordinator.newest)
         packed = newest.pack() if newest.rank > _parse_rank(body.place) else ""
         return dict(to_json(NewestAnswer(packed, await asyncio.to_thread(self._why_unfit))))
+
+
+def _operation_of(request: Request) -> str:
+    """Return the ident of the planned operation that has sent `request`, or "" if a person has."""
+    return request.headers.get("farmd-operation", "")
 
 
 def _unconfirmed_finding(left_s: float, is_undo_empty: bool) -> Finding:
