@@ -178,7 +178,8 @@ class LocalFarm:
         supervisors, holder = self._modules.supervisors, rolling.holder if rolling else lambda: ""
         daemon.add(ApplicationSecrets(config, engine, self._eligibility, nodes, supervisors, holder, emit))
         daemon.add(ApplicationUnits(config, emit))
-        daemon.add(SharedPaths(config, configs.current.ring, engine, self._eligibility, daemon))
+        gate = self._modules.prerequisites.sync_gate
+        daemon.add(SharedPaths(config, configs.current.ring, engine, self._eligibility, daemon, gate))
         if registers is not None:
             daemon.add(registers)
             daemon.add(RegisterMonitor(config, keys, engine.report, emit))

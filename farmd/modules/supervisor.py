@@ -83,6 +83,8 @@ class ModuleSupervisor:
         """`begin` has ended: the supervisor knows whether the application runs, and whether it should run."""
         self.wait_reason = ""
         """The reason why farmd cannot supervise the module yet; "" if it can."""
+        self.lacks = WaitReason("")
+        """What this node must get before the module begins on it for the first time."""
         self.unconfigured = ""
         """How `config` or `postconfig` of this version has failed; "" again when somebody starts or stops it."""
         self._far: Mapping[str, ResourceState] = {}
@@ -397,6 +399,11 @@ class ModuleSupervisor:
     # -- what others see --------------------------------------------------------------------------------------------
 
     @property
+    def may_wait(self) -> bool:
+        """Whether `begin` may be put off: the module is new on this node, and no command waits for it."""
+        return self._file.now.wanted is None and not self._early_commands
+
+    @property
     def is_paused(self) -> bool:
         """Whether an operator has paused the module's checks."""
         return self._file.now.paused
@@ -437,6 +444,8 @@ class ModuleSupervisor:
     @property
     def displayed_state(self) -> tuple[ModuleState, Readiness]:
         """The module's state and readiness on this node, as operators see them."""
+        if self.lacks.why:
+            return ModuleState.WAIT, Readiness.NOT_READY
         if self.wait_reason and self._early_commands:  # STOP would say that a command to stop has been carried out.
             return ModuleState.WAIT, Readiness.TRANSIENT
         return self.placement.displayed_state(self.machine.state, self.machine.readiness)
@@ -444,6 +453,8 @@ class ModuleSupervisor:
     @property
     def waits_for(self) -> WaitReason:
         """The reason why the module cannot serve yet, on this node or its peer; empty if there is none."""
+        if self.lacks.why:
+            return self.lacks
         if slow := self._application.slow_stop:
             return slow
         if self.is_paused and self.machine.rests_for:

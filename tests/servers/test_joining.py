@@ -70,6 +70,7 @@ def test_a_third_joins_by_any_member_and_all_learn_of_it(lab: Lab) -> None:
     third = lab.server("node3").run(["farmctl", "join", invitation["address"], invitation["token"]])
 
     assert third.returncode == 0, third.stderr
+    assert "node3 serves." in third.stdout
     assert_served_by(lab, NODES)
 
 

@@ -24,6 +24,7 @@ from tests.servers.documents import recipe
 from tests.support.proxied_site import (
     ADD_PROXY,
     GUIDE,
+    LINEAGE,
     PACKAGES,
     PLAIN_PORT,
     PROXY_TOML,
@@ -285,6 +286,44 @@ def test_after_a_power_cut_only_that_nodes_connections_fail_and_it_comes_back(si
         wait_proxied(site)
         site.farm.wait("it serves again", lambda: "node3" in {view.node for view in crowd.next_views(50)})
     assert all(view.began_s < cut_s + 3 and not view.status for view in failed(crowd.all_views()))
+
+
+def test_a_new_node_needs_only_join_and_what_it_lacks_is_named_without_a_restart(site):
+    accepted = "ct state established,related accept; iif lo accept; meta l4proto icmp accept;"
+    site.run("node1", "farmctl node remove node3 --yes")
+    site.run(
+        "node3",
+        f"""systemctl stop farmd farm-engine farm-web farm-drain; farmd --purge; systemctl stop 'farm-*'
+        systemctl disable --now {UNIT}; rm -r /var/lib/farmd/* /etc/farmd/* {CODE} {SITE_CONFIG} {LINEAGE}
+        systemctl restart nginx; mv /usr/sbin/haproxy /etc/systemd/system/{UNIT}.service /srv
+        systemctl daemon-reload""",
+    )
+    site.run(
+        "node1",
+        f"""sed -i '/^flush ruleset/d; s/hook input priority filter;/& policy drop; {accepted}/' /etc/nftables.conf
+        systemctl enable --now nftables; farmctl node firewall --open""",
+    )
+    invitation = json.loads(site.run("node1", "farmctl --json invite"))["data"]
+    join = f"farmctl join --yes {invitation['address']} {invitation['token']} 2>&1"
+
+    with nobody_fails(site) as crowd:
+        output = " ".join(site.run("node3", join).split())
+        assert "node3 is in, but" in output
+        assert f"its unit {UNIT}" in output, output
+        assert "the program /usr/sbin/haproxy is missing" in output
+        assert "opened in nftables on node1" in output
+        site.run(
+            "node3", f"mv /srv/haproxy /usr/sbin; mv /srv/{UNIT}.service /etc/systemd/system; systemctl daemon-reload"
+        )
+        site.farm.wait(
+            "it names the next", lambda: "certificate" in site.lab.api("node3").module("proxy").data["waits_for"]
+        )
+        give_certificate(site)
+        wait_proxied(site)
+        site.farm.wait("it serves", lambda: "node3" in {view.node for view in crowd.next_views(50)})
+
+    assert [module["restarts"] for module in site.lab.api("node3").modules().data["modules"]] == [0, 0]
+    site.run("node1", "systemctl disable nftables; nft delete table inet filter")
 
 
 def test_the_site_goes_back_to_the_filter_alone(site):

@@ -21,6 +21,7 @@ from farmd.findings.catalogue.host import FIREWALL_FAILED
 from farmd.findings.catalogue.usage import BAD_NETWORK, NO_PORTS_TO_OPEN
 
 if TYPE_CHECKING:
+    from farmd.config.farm.values import FarmConfig
     from farmd.host.firewall.control import FirewallData
     from farmd.host.firewall.openings import Network, Opening
 
@@ -134,6 +135,20 @@ def offer_for_module(session: Session, config: Path, name: str, *, yes: bool) ->
         ports = [f"{rule.ports[0]}-{rule.ports[-1]}/{rule.protocol}{'6' * (rule.vip.version == 6)}" for rule in rules]
         vips = [str(rule.vip) for rule in rules]
         offer_to_open({node: _node_examiner(session, node, ports, "", vips) for node in nodes if ports}, yes=yes)
+
+
+def offer_for_new_node(session: Session, config: FarmConfig, *, yes: bool) -> None:
+    """Offer to open the ports that this new node needs in the firewalls of the other nodes of `config`.
+
+    With `yes` the ports are opened without asking.
+    """
+    from farmd.host.firewall import needs
+
+    servers = {}
+    for node in config.nodes if config.me in config.nodes else ():
+        if node != config.me and (ports := needs.ports_at_peer(config, node.name)):
+            servers[node.name] = _node_examiner(session, node.name, [f"{port}/tcp" for port in ports], config.me.name)
+    offer_to_open(servers, yes=yes)
 
 
 def offer_for_mirror(session: Session, nodes: Sequence[str], port: int, *, yes: bool) -> None:

@@ -17,8 +17,9 @@ import typer
 
 from farmd.base import programs
 from farmd.base.errors import FarmError, Refused
+from farmd.base.places import NEW_NODE
 from farmd.cli.cluster.configuration import AloneOption
-from farmd.cli.cluster.firewall import FirewallYes, offer_here
+from farmd.cli.cluster.firewall import FirewallYes, offer_for_new_node, offer_here
 from farmd.cli.options import AffinityOption, ask_affinity, parse_affinity, require_consent
 from farmd.cli.output import print_note
 from farmd.cli.session import Session, verb
@@ -50,6 +51,7 @@ from farmd.findings.catalogue.usage import (
 )
 from farmd.model.network.rules import Affinity, RuleBook, ServicePorts, at_port, may_be_site
 from farmd.operations.members import warn_of_missing_vote
+from farmd.operations.new_node import wait_until_serving
 from farmd.operations.progress import wait_until
 from farmd.operations.undrain import SERVES_S, give_up_lost
 
@@ -210,6 +212,9 @@ def join(
     after pipx. To undo the join, run `farmctl node remove NODE` on another node. A cluster of two nodes and a witness
     goes on when either node fails.
 
+    The node gets the shared files, runs `prepare`, and starts its modules. farmctl waits until it serves, or names what
+    it lacks, such as a program. Install that, and the module starts by itself.
+
     On a clone of a node, farmctl offers to set that node's files aside, and to join as a new node.
     """
     from farmd import __version__
@@ -262,12 +267,17 @@ def join(
         print_note(f"the files of {original.me.name} are set aside in {founding.set_aside(original)}")
     with _farmd_stopped():
         founding.write(founding.FOLDER, revision.files, name, own)
-        RevisionArchive(_load_local_config().state_dir).add(revision)
+        config = _load_local_config()
+        RevisionArchive(config.state_dir).add(revision)
+        (config.state_dir / NEW_NODE).touch()
     print_note(f"this node is {name} at {own}, and belongs to the cluster {admission['farm']} now")
     _offer_ports(yes=yes)
     _start_node(session, name)
     session.follow(warn_of_missing_vote(session))
-    missing = _missing_service(session)
+    offer_for_new_node(session, config, yes=yes)
+    missing = (
+        "" if witness else ". ".join(session.follow(wait_until_serving(session, name))) or _missing_service(session)
+    )
     outcome = "votes" if witness else f"is in, but {missing}" if missing else "serves"
     session.done(f"{name} {outcome}. See `farmctl status`; let another node in with `farmctl invite`.", node=name)
 

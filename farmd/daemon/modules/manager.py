@@ -24,6 +24,7 @@ from farmd.daemon.modules.change_plan import plan_change
 from farmd.daemon.modules.light import WILLS, SingleInstance
 from farmd.daemon.modules.pair import PrimaryStandby
 from farmd.daemon.modules.pair_clients import clients_here
+from farmd.daemon.modules.prerequisites import ModulePrerequisites
 from farmd.daemon.modules.remote_resources import RemoteResources, remote_names
 from farmd.daemon.modules.removed import RemovedMirrors
 from farmd.daemon.modules.shares import ModuleShares
@@ -122,6 +123,7 @@ class ModuleManager(Controller):
         """Modules whose VIPs or rules are not in force yet. farmd neither starts nor stops them by itself."""
         self.mirrors = next((controller for controller in daemon.controllers if isinstance(controller, Mirrors)), None)
         self._proxies = proxies
+        self.prerequisites = ModulePrerequisites(config)
         self._trials: dict[str, StandbyTrial] = {}
         self._pairs: dict[str, PrimaryStandby] = {}
         self._agents: dict[str, OcfAgents] = {}
@@ -329,6 +331,7 @@ class ModuleManager(Controller):
         name = supervisor.config.name
         if name in self._early:
             return  # farmd restarts when the configuration comes into force, and begins the module then.
+        await self.prerequisites.wait_for(supervisor)
         await self._retry_until_done(supervisor, supervisor.begin)
         if name in self._pairs:
             await self._retry_until_done(supervisor, self._pairs[name].run)

@@ -79,6 +79,7 @@ class SharedPaths(Controller):
         engine: EngineSupervisor,
         eligibility: Eligibility,
         daemon: DaemonContext,
+        gate: SyncGate | None = None,
     ) -> None:
         super().__init__(daemon.emit)
         self.routes = (
@@ -103,7 +104,7 @@ class SharedPaths(Controller):
             self._prepare,
             slack=config.timing.slack,
         )
-        self._gate = SyncGate()
+        self._gate = gate or SyncGate()
         self._is_ending = self._is_ready = False
         """Whether the agent has other settings and was told to end; and whether it has answered with our settings."""
         self._console: tuple[object, list[Finding]] = None, []

@@ -71,7 +71,7 @@ def data_of(supervisor: ModuleSupervisor, decided: list[DecisionData]) -> Module
         waits_for=missing.why,
         way_out=missing.remedy,
         trouble=machine.failure or supervisor.unconfigured,
-        fails=bool(machine.rests_for),
+        fails=bool(machine.rests_for or supervisor.lacks.remedy),
         restarts=machine.loops.count(time.monotonic()),
         services=list(config.services),
         vips=[str(vip) for vip in config.vips],

@@ -84,6 +84,23 @@ def _for_services(config: FarmConfig, services: Sequence[tuple[str, range, int, 
             yield from (opening for opening in checks if opening.interface not in names[vip])
 
 
+def ports_at_peer(config: FarmConfig, peer: str) -> list[int]:
+    """Return the TCP ports of the node `peer` that this node must reach, beside those that its network may.
+
+    These are the ports of applications behind proxies, of the mirrors that the two share, and of the port checks.
+    """
+    ports = set()
+    for module in config.modules:
+        if module.pair and {config.me.name, peer} == set(module.pair.nodes):
+            ports.add(module.pair.port)
+        ports.update(module.proxied_ports)
+    elsewhere = {module.name for module in config.modules if not module.is_on(peer)}
+    for rule in config.service_rules if config.filters else ():
+        if rule.protocol == "tcp" and len(rule.ports) == 1 and config.groups[rule.group].name not in elsewhere:
+            ports.add(rule.ports[0])
+    return sorted(ports)
+
+
 def for_peer(config: FarmConfig, peer: str, port: int, purpose: str = "other nodes") -> list[Opening]:
     """Return the openings of the TCP `port` for the member `peer`; [] if that is this node, or no member."""
     others = (
