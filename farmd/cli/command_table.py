@@ -112,6 +112,8 @@ COMMANDS = {
     "module boot": Listed("module.commands", "nginx off", "module"),
     "module wait": Listed("module.commands:waitstate", "nginx Ready --wait 60", "module"),
     "module drill": Listed("module.drill", "postgresql", "module"),
+    "module backup": Listed("module.backup", "postgresql", "module"),
+    "module restore": Listed("module.backup", "postgresql", "module"),
     "module edit": Listed("module.authoring", "nginx", "module"),
     "module change": Listed("module.change", "postgresql --add-directory /srv/tablespace", "module"),
     "module new": Listed("module.authoring", "shop"),

@@ -31,7 +31,7 @@ _DATABASES = (
     "servers/guard_mount servers/held_writes servers/image servers/interrupted_resync servers/major_upgrade "
     "servers/new_disk servers/ordinary_services servers/postgresql_layouts servers/ready_mirrors "
     "servers/recover servers/restored servers/shutdown servers/standby_drill servers/two_mirrors "
-    "servers/backups servers/updates servers/wrong_settings"
+    "servers/backups servers/total_loss servers/updates servers/wrong_settings"
 )
 _SHARED_PATHS = "lab/deploy lab/sync servers/caddy servers/deployments servers/django servers/sync servers/wordpress"
 _CHANGES = "lab/apply lab/reload lab/rules lab/timing lab/undo lab/upgrade"
@@ -119,7 +119,8 @@ SUBJECTS = {
     "README.md": "servers/manual",
     "docs": (
         "lab/api_pages metrics/promtool servers/bgp servers/caddy servers/django servers/fronted servers/major_upgrade "
-        "servers/manual servers/ready_mirrors servers/sync servers/updates servers/wordpress servers/backups"
+        "servers/manual servers/ready_mirrors servers/sync servers/updates servers/wordpress servers/backups "
+        "servers/total_loss"
     ),
     "examples": ("metrics/* servers/ansible servers/manual servers/monitoring servers/safekit servers/wordpress"),
     # No long test reads these.

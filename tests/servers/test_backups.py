@@ -14,34 +14,17 @@ from farmd.lab.farm import Farm
 from tests.servers import database
 from tests.servers.database import NODES, PAIR, add_module, committing_clients, must, sql
 from tests.servers.documents import recipe
+from tests.support.servers.restic import EXPORT, GUIDE, PACKAGES, REPOSITORY, let_nodes_reach_the_backup_host, sh
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
 
-GUIDE = "how-to/backup-restore.md"
-PACKAGES = ("postgresql", "restic", "openssh-server")
 MODULE_TOML = "/etc/farmd/modules/db/module.toml"
-EXPORT = recipe(GUIDE, "restic init").splitlines()[0]
-SSH = "Host backup.example.com\nHostName 10.77.0.13\nStrictHostKeyChecking accept-new\n"
 SITE = 'services = ["nginx"]\n[[shared]]\npath = "/etc/site"\n'
-REPOSITORY = "/srv/restic/shop"
 ORDERS = "CREATE TABLE orders AS SELECT generate_series(1, 5000) AS n"
-
-
-def sh(lab, node, script):
-    return must(lab, node, "bash", "-ec", f"cd /; {script}")
 
 
 def in_shop(lab, statement, node="node1"):
     return sh(lab, node, f"runuser -u postgres -- psql -At shop -c '{statement}'").strip()
-
-
-def let_nodes_reach_the_backup_host(lab):
-    for node in PAIR:
-        key = sh(lab, node, "ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519; cat ~/.ssh/id_ed25519.pub")
-        sh(lab, node, f"echo '{SSH}' >~/.ssh/config; echo secret >/etc/restic-password")
-        sh(lab, "node3", f"mkdir -p ~/.ssh; echo '{key}' >>~/.ssh/authorized_keys")
-    for node in NODES:
-        sh(lab, node, database.LISTEN + "systemctl restart postgresql@15-main")
 
 
 @pytest.fixture(scope="module")
@@ -181,19 +164,10 @@ def test_a_cluster_from_a_folder_makes_no_backup_until_its_data_are_restored(new
     must(new, "node1", "farmctl", "module", "drill", "db", "--standby")  # It begins with a backup that is due.
     assert count_snapshots() == before
 
-    restore = recipe(GUIDE, "-mindepth").replace(" postgresql\n", " db\n")
-    sh(new, "node1", f"{EXPORT}\n{restore}".replace("--restored db", "--restored db --yes"))
+    sh(new, "node1", "farmctl apply /srv/cluster --restore")
 
     wait_for(new, "a backup is made", lambda: backup(new, "node1")["at"])
     assert in_shop(new, "SELECT count(*) FROM orders") == "5000"
     assert "backup-held" not in problems(new, "node1")
-
-
-def test_the_whole_database_comes_back_on_a_new_cluster(new):
-    sh(new, "node1", f"{EXPORT}\n{recipe(GUIDE, 'rm -r /var/lib/postgresql')}")
-    add_module(new, "postgresql", "db", "")
-    must(new, "node1", "farmctl", "status", "--wait")
     must(new, "node1", "farmctl", "switchover", "db")
-
-    assert in_shop(new, "SELECT count(*) FROM orders", "node2") == "5000"
     assert int(sql(new, "SELECT count(*) FROM t")) >= 50

@@ -23,6 +23,13 @@ NOTHING_TO_RESTORE = NO_BACKUP_COMMAND.variant(
     text="no module of the folder has a [backup] table",
     remedy="Add one, or leave the option out",
 )
+RESTORE_NOT_CONFIRMABLE = refusal(
+    "restore-not-confirmable",
+    "--restore",
+    "--confirm undoes a configuration, but no restore",
+    "Leave one of the two out",
+    raises=BadRequest,
+)
 TEMPLATE_HAS_NO_DATA = refusal(
     "template-has-no-data",
     "module {module}",

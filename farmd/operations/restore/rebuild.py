@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from farmd.base.errors import FarmError
+from farmd.base.errors import BadRequest, ConfigError, FarmError, Refused
 from farmd.base.phrases import in_bytes, listed
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import ModuleConfig
@@ -55,29 +55,56 @@ def plan_restores(config: FarmConfig, new_mirrors: Collection[str], unpublished:
 
 
 def unconfirmed_mirrors(cluster: Clients, modules: Sequence[ModuleConfig]) -> list[str]:
-    """Return the names of those `modules` in force whose mirror has begun without a restore or a confirmation."""
+    """Return the names of those `modules` in force whose mirror has begun without a restore or a confirmation.
+
+    Raises FarmError if one of them does not say how to restore.
+    """
     names = []
     for module in modules:
         if module.pair is not None and module.pair.backup is not None:
             states = pair_states(cluster, module.name, module.pair.nodes).values()
             if any(state.is_primary and state.module.get("backup", {}).get("held") for state in states):
+                job_of(module)  # It refuses a module without a restore command.
                 names.append(module.name)
     return names
 
 
-def put_data_in_place(cluster: Clients, restores: Sequence[FirstRestore]) -> Steps[None]:
-    """Fetch the backups of all `restores`, and only then exchange the data on their nodes. Raises FarmError."""
-    for first in restores:
-        restore = first.restore
-        text = f"{restore.node} fetches the newest backup of {restore.module}"
-        yield Progress("fetch", text, restore.node, within_s=restore.task_s)
-        fetched = yield from run_task(cluster, restore, RestoreTask.FETCH, first.job)
-        yield Progress("fetched", f"{restore.node} has fetched {in_bytes(fetched.size_bytes)}", restore.node)
-        yield from _warn_of_lacks(cluster, first, fetched)
-    for restore in (first.restore for first in restores):
-        text = f"{restore.node} sets aside what it has of {restore.module}, and puts the backup in its place"
-        yield Progress("exchange", text, restore.node, within_s=restore.task_s)
-        yield from run_task(cluster, restore, RestoreTask.REPLACE)
+def fetch_backups(cluster: Clients, restores: Sequence[FirstRestore]) -> Steps[None]:
+    """Have the node of each of `restores` fetch and check its backup. This changes nothing. Raises FarmError."""
+    try:
+        for first in restores:
+            restore = first.restore
+            text = f"{restore.node} fetches the newest backup of {restore.module}"
+            yield Progress("fetch", text, restore.node, within_s=restore.task_s)
+            fetched = yield from run_task(cluster, restore, RestoreTask.FETCH, first.job)
+            yield Progress("fetched", f"{restore.node} has fetched {in_bytes(fetched.size_bytes)}", restore.node)
+            yield from _warn_of_lacks(cluster, first, fetched)
+    except (FarmError, KeyboardInterrupt):
+        yield from _take_back(cluster, restores)
+        raise
+
+
+def with_data_in_place(
+    cluster: Clients, nodes: Sequence[str], restores: Sequence[FirstRestore], commit: Steps[None]
+) -> Steps[None]:
+    """Put the fetched data of `restores` in place, and then run `commit`, which gives their modules to the `nodes`.
+
+    If the exchange fails, or the nodes refuse the commit, the earlier data come back. Raises FarmError.
+    """
+    is_committing = False
+    try:
+        for restore in (first.restore for first in restores):
+            text = f"{restore.node} sets aside what it has of {restore.module}, and puts the backup in its place"
+            yield Progress("exchange", text, restore.node, within_s=restore.task_s)
+            yield from run_task(cluster, restore, RestoreTask.REPLACE)
+        _hold_new_modules(cluster, nodes, restores)
+        is_committing = True
+        yield from commit
+    except (FarmError, KeyboardInterrupt) as error:
+        # After any other end of a commit, the modules may yet come into force.
+        if not is_committing or isinstance(error, BadRequest | ConfigError | Refused):
+            yield from _take_back(cluster, restores)
+        raise
 
 
 def _warn_of_lacks(cluster: Clients, first: FirstRestore, fetched: RestoreOutcome) -> Steps[None]:
@@ -101,7 +128,7 @@ def _warn_of_lacks(cluster: Clients, first: FirstRestore, fetched: RestoreOutcom
         yield Progress("owners", text, first.standby, kind="warning")
 
 
-def take_back(cluster: Clients, restores: Sequence[FirstRestore]) -> Steps[None]:
+def _take_back(cluster: Clients, restores: Sequence[FirstRestore]) -> Steps[None]:
     """Bring back the earlier data of `restores`, whose modules have not come into force. A failure is a warning."""
     for restore in (first.restore for first in restores):
         try:
@@ -120,7 +147,7 @@ def restored_shared_paths(cluster: Clients, restores: Sequence[FirstRestore]) ->
     return paths
 
 
-def hold_new_modules(cluster: Clients, nodes: Sequence[str], restores: Sequence[FirstRestore]) -> None:
+def _hold_new_modules(cluster: Clients, nodes: Sequence[str], restores: Sequence[FirstRestore]) -> None:
     """Have the next new modules on `nodes` wait for the shared paths that `restores` have put in place on one node.
 
     Otherwise they would fail, or serve a package's default pages. Raises FarmError.

@@ -106,7 +106,7 @@ def run_task(
         else:
             starts += 1
             try:
-                client.start_restore_task(restore.name, task, job and to_json(job))
+                client.start_restore_task(restore.name, task, to_json(job) if job else None)
             except FarmError as refusal:
                 error = refusal
             return False
