@@ -12,7 +12,15 @@ from farmd.config.farm.schema import FarmFile, MemberTable, RuleTable
 from farmd.config.farm.values import BEATS_PER_LEASE, HEARTBEAT_MS, LEASE_MS, MAX_VOTERS, Delivery, Profile
 from farmd.config.positions import EntryPart, Path, ValidationError
 from farmd.model.cluster.nodes import Role
-from farmd.model.network.rules import MAX_GROUPS, MAX_SHARED_GROUPS, Address, Affinity, Protocol, ports_text
+from farmd.model.network.rules import (
+    MAX_GROUPS,
+    MAX_SHARED_GROUPS,
+    SHARED_GROUPS_BY_NODES,
+    Address,
+    Affinity,
+    Protocol,
+    ports_text,
+)
 
 DEFAULT_GROUP = "default"
 """The group that exists in every farm, at index 0."""
@@ -308,9 +316,12 @@ def _group_errors(file: FarmFile, single: Collection[str]) -> Iterator[Validatio
     groups = group_names(file)
     shared = sum(name not in single for name in groups)
     last: Path = ("group", len(file.group) - 1)
-    if shared > MAX_SHARED_GROUPS:
-        cause = f'more than {MAX_SHARED_GROUPS} groups exist, counting "{DEFAULT_GROUP}" and modules of mode "farm"'
-        yield ValidationError(last, cause, "Let rules that move together share a group or a module.")
+    node_count = sum(member.role is Role.NODE for member in file.member)
+    limits = (limit for most_nodes, limit in SHARED_GROUPS_BY_NODES.items() if node_count <= most_nodes)
+    if shared > (limit := next(limits, MAX_SHARED_GROUPS)):
+        cause = f'more than {limit} groups exist, counting "{DEFAULT_GROUP}", applications and modules of mode "farm"'
+        step = f"That is the limit for {node_count} nodes. Let rules that move together share a group or a module."
+        yield ValidationError(last, cause, step)
     elif len(groups) > MAX_GROUPS:
         cause = f'more than {MAX_GROUPS} groups exist, counting each module that has clients or is of mode "light"'
         yield ValidationError(last, cause, "Run some of them in a second cluster.")

@@ -15,7 +15,7 @@ Address = IPv4Address | IPv6Address
 
 MAX_GROUPS = 128
 MAX_SHARED_GROUPS = 17
-"""Groups that several nodes serve at once: the owners of all groups travel in one message."""
+"""Groups that several nodes serve at once, in the largest cluster: the owners of all groups travel in one message."""
 MAX_VIPS = 256
 MAX_RULES = 1000
 NO_RULE = 0

@@ -197,8 +197,9 @@ def test_limits_of_voters_witnesses_and_groups() -> None:
     eight = members(8).replace('"web"', '"web"\nvoters = [' + ", ".join(f'"node{n}"' for n in range(1, 9)) + "]", 1)
     assert problems(eight)[0].startswith("3:1: there are 8 voters, more than 7")
     assert "there are 8 witnesses" in problems(members(1, 8))[0]
-    groups = "".join(f'[[group]]\nname = "g{number}"\n' for number in range(17))
-    assert "more than 17 groups exist" in problems(GOOD + groups)[0]
+    groups = "".join(f'[[group]]\nname = "g{number}"\n' for number in range(41))
+    assert "more than 41 groups exist" in problems(GOOD + groups)[0]
+    assert any("more than 17 groups exist" in problem for problem in problems(members(17) + groups))
 
 
 def test_all_problems_are_reported_at_once_in_the_files_order() -> None:

@@ -31,7 +31,7 @@ from farmd.model.cluster.buckets import ALL_BUCKETS, BUCKETS, NOBODY
 from farmd.model.cluster.nodes import MAX_NODES, BootId, NodeId
 from farmd.model.cluster.unavailability import Unavailability
 from farmd.model.cluster.view import Ballot, ConfigId, Departures, View, VoterSet
-from farmd.model.network.rules import MAX_GROUPS, MAX_SHARED_GROUPS
+from farmd.model.network.rules import MAX_GROUPS, SHARED_GROUPS_BY_NODES
 
 u32 = st.integers(0, 2**32 - 1)
 nodes = st.integers(0, MAX_NODES - 1).map(NodeId)
@@ -132,16 +132,18 @@ def test_a_heartbeat_of_64_nodes_fits_into_one_frame() -> None:
     assert len(encode(message)) < 1400 - 44
 
 
-def test_the_largest_view_fits_into_one_datagram() -> None:
+@pytest.mark.parametrize(("nodes", "groups"), SHARED_GROUPS_BY_NODES.items())
+def test_the_largest_view_fits_into_one_datagram(nodes, groups) -> None:
     rng = random.Random(1)
-    members = [NodeId(node) for node in range(64)]
-    shared = [bytes(rng.choices(members, k=BUCKETS)) for _ in range(MAX_SHARED_GROUPS)]
-    single = [bytes([rng.choice(members)]) * BUCKETS for _ in range(MAX_GROUPS - MAX_SHARED_GROUPS)]
+    members = [NodeId(node) for node in range(nodes)]
+    shared = [bytes(rng.choices(members, k=BUCKETS)) for _ in range(groups)]
+    single = [bytes([rng.choice(members)]) * BUCKETS for _ in range(MAX_GROUPS - groups)]
     owners = (*shared, *single)
-    weights = tuple(rng.randbytes(64) if len(set(one)) > 1 else bytes(64) for one in owners)
+    weights = tuple(rng.randbytes(nodes).ljust(64, b"\0") if len(set(one)) > 1 else bytes(64) for one in owners)
     view = View(
         Ballot(1, NodeId(0), BootId(1)), frozenset(members), frozenset(), weights, owners, voter_set=VOTER_SET_FILE
     )
+    print(len(encode(Propose(view, True, ()))))
     assert len(encode(Propose(view, True, ()))) < 60_000
 
 
