@@ -11,11 +11,10 @@ from farmd.base.phrases import counted, suggestion
 from farmd.config.farm.schema import FarmFile, MemberTable, RuleTable
 from farmd.config.farm.values import BEATS_PER_LEASE, HEARTBEAT_MS, LEASE_MS, MAX_VOTERS, Delivery, Profile
 from farmd.config.positions import EntryPart, Path, ValidationError
-from farmd.model.cluster.nodes import Role
+from farmd.model.cluster.nodes import MAX_NODES, Role
 from farmd.model.network.rules import (
     MAX_GROUPS,
     MAX_SHARED_GROUPS,
-    SHARED_GROUPS_BY_NODES,
     Address,
     Affinity,
     Protocol,
@@ -24,6 +23,8 @@ from farmd.model.network.rules import (
 
 DEFAULT_GROUP = "default"
 """The group that exists in every farm, at index 0."""
+SHARED_GROUPS_BY_NODES = {4: 41, 8: 29, 16: 23, MAX_NODES: MAX_SHARED_GROUPS}
+"""The most groups that several nodes serve at once, for up to so many nodes. Fewer owners compress better."""
 
 _ANY = {4: IPv4Address(0), 6: IPv6Address(0)}
 """The wildcard address of each IP version."""

@@ -27,11 +27,12 @@ from farmd.cluster.protocol.values.messages import (
     encode,
 )
 from farmd.cluster.protocol.values.requests import Depart, Drain, Leave, Ready, RequestId, SetWeight
+from farmd.config.farm.validation import SHARED_GROUPS_BY_NODES
 from farmd.model.cluster.buckets import ALL_BUCKETS, BUCKETS, NOBODY
 from farmd.model.cluster.nodes import MAX_NODES, BootId, NodeId
 from farmd.model.cluster.unavailability import Unavailability
 from farmd.model.cluster.view import Ballot, ConfigId, Departures, View, VoterSet
-from farmd.model.network.rules import MAX_GROUPS, SHARED_GROUPS_BY_NODES
+from farmd.model.network.rules import MAX_GROUPS
 
 u32 = st.integers(0, 2**32 - 1)
 nodes = st.integers(0, MAX_NODES - 1).map(NodeId)
@@ -143,7 +144,6 @@ def test_the_largest_view_fits_into_one_datagram(nodes, groups) -> None:
     view = View(
         Ballot(1, NodeId(0), BootId(1)), frozenset(members), frozenset(), weights, owners, voter_set=VOTER_SET_FILE
     )
-    print(len(encode(Propose(view, True, ()))))
     assert len(encode(Propose(view, True, ()))) < 60_000
 
 
