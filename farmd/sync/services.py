@@ -34,6 +34,9 @@ _PROPERTIES = (
 _PATH = re.compile(r"(?<![\w./])/[^\s\0'\";:]+")
 _STAYS_S = 1.0
 """A program that cannot load its code mostly ends within this time."""
+_LOADS_S = 10.0
+_BUSY_NS = 30_000_000
+"""A program that uses less processor time than this within `_STAYS_S` pauses."""
 _POLL_S = 0.05
 
 
@@ -105,6 +108,14 @@ def _listens(cgroup: str) -> bool:
     return any(map(processes.listens, cgroups.processes_in(cgroups.mount() / cgroup.strip("/"))))
 
 
+def _used_ns(cgroup: str) -> int:
+    """Return the processor time that the control group `cgroup` has used; 0 if that is not known."""
+    with suppress(OSError):
+        if match := re.search(r"usage_usec (\d+)", (cgroups.mount() / cgroup.strip("/") / "cpu.stat").read_text()):
+            return int(match[1]) * 1000 if cgroup else 0
+    return 0
+
+
 def invocations(services: Sequence[LoadedService]) -> dict[str, str]:
     """Return systemd's invocation id, which identifies the last start, for each of `services`. Raises FarmError."""
     return {service.unit: asyncio.run(systemd.show(service.unit)).invocation for service in services}
@@ -169,12 +180,19 @@ async def _restart_supervised(unit: str, daemon: Client) -> bool:
 async def _comes_up(service: LoadedService, state: systemd.UnitState) -> bool:
     """Wait until the restarted `service` has stayed up and listens again. Return False if its process ends.
 
-    A service that is slow to listen is left to the module's checks.
+    A service that is slow to listen is left to the module's checks. One that never listens, such as a worker, has
+    loaded its code when it pauses, or else after `_LOADS_S`.
     """
-    began_s = time.monotonic()
+    began_s = busy_s = time.monotonic()
+    used_ns = 0
     while not state.main_pid or processes.find(state.main_pid):
         waited_s = time.monotonic() - began_s
-        if waited_s >= START_S or (waited_s >= _STAYS_S and (not service.listens or _listens(state.cgroup))):
+        if service.listens:
+            if waited_s >= START_S or (waited_s >= _STAYS_S and _listens(state.cgroup)):
+                return True
+        elif waited_s >= _LOADS_S or time.monotonic() - busy_s >= _STAYS_S:
             return True
+        elif (now_used_ns := _used_ns(state.cgroup)) - used_ns > _BUSY_NS:
+            used_ns, busy_s = now_used_ns, time.monotonic()
         await asyncio.sleep(_POLL_S)
     return False
