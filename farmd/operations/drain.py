@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import math
 import time
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -27,6 +28,8 @@ from farmd.findings.catalogue.operations import (
     LEAVE_UNCONFIRMED,
     NOT_AGREED,
 )
+from farmd.findings.catalogue.timers import DRAIN_JOBS_RUN
+from farmd.model.answers import ModuleData
 from farmd.model.cluster.nodes import CONNECTIONS_CUT, SILENT, MemberState
 from farmd.model.runtime.events import EventType
 from farmd.operations.clients import Clients
@@ -106,17 +109,19 @@ def drain_node(
     if not waits:
         return
     try:
-        yield from _follow_drain(cluster, client, node, limit_s, groups)
+        yield from _follow_drain(cluster, client, node, limit_s, groups, force=force)
     except KeyboardInterrupt:
         yield Progress("drain", f"the drain of {node} goes on; `farmctl undrain {node}` ends it", node, kind="remark")
         raise
 
 
-def _follow_drain(cluster: Clients, client: Client, node: str, limit_s: float, groups: set[str]) -> Steps[None]:
+def _follow_drain(
+    cluster: Clients, client: Client, node: str, limit_s: float, groups: set[str], *, force: bool
+) -> Steps[None]:
     """Yield a drain's progress until `node` has no connections, and the `groups` that it served are served again.
 
     Raises FarmError if that takes more than `limit_s`, if the drain is called off, or if the node is lost meanwhile.
-    For a node that was away from the start, it only reports that.
+    For a node that was away from the start, it only reports that. Without `force`, its jobs must end, too.
     """
     began_s = time.monotonic()
     first: DrainProgress | None = None
@@ -151,6 +156,9 @@ def _follow_drain(cluster: Clients, client: Client, node: str, limit_s: float, g
     waited_s = time.monotonic() - began_s
     if first != current:
         yield from warnings_of("cut", _cut_connection_events(cluster, node, waited_s))
+    if not force:
+        yield from _wait_for_jobs(cluster, node, limit_s - waited_s)
+        waited_s = time.monotonic() - began_s
     yield from _wait_moved(client, node, groups, _MOVE_S if math.isinf(limit_s) else limit_s - waited_s)
     yield Progress("done", f"drained in {duration(time.monotonic() - began_s)}", node, outcome="done", kind="result")
 
@@ -197,6 +205,35 @@ def _cut_connection_events(cluster: Clients, node: str, waited_s: float) -> list
         )
         return [event["text"] for event in cuts if datetime.fromisoformat(event["at"]) >= since]
     return []
+
+
+def _wait_for_jobs(cluster: Clients, node: str, within_s: float) -> Steps[None]:
+    """Wait up to `within_s` until the timers' jobs and the stopping workers on `node` have ended. Raises TimedOut."""
+    jobs: list[str] = []
+
+    def have_ended() -> bool:
+        """Ask `node` for its jobs, and return whether none is left."""
+        jobs[:] = _running_jobs(cluster.on(node).client().modules().data["modules"])
+        return not jobs
+
+    with suppress(FarmError):  # Servers of a farm that was set up by hand cannot ask each other.
+        if any(module["mode"] == "light" for module in cluster.client().status().data.get("modules", ())):
+            have_ended()
+    if not jobs:
+        return
+    yield Progress("timers", f"waiting for the end of {listed(jobs)}", node, {"jobs": list(jobs)}, kind="remark")
+    if not (yield from wait(have_ended, within_s, what=f"the jobs on {node}", every_s=_POLL_S)):
+        raise DRAIN_JOBS_RUN.error(node=node, jobs=jobs)
+
+
+def _running_jobs(modules: Iterable[ModuleData]) -> Iterator[str]:
+    """Yield a phrase for each timer's job that runs, and each single instance that stops, among a node's `modules`."""
+    for module in modules:
+        if module["mode"] == "light" and module.get("stopping"):
+            yield f"the job of {module['name']}"
+        for timer in module.get("timers", ()):
+            if timer["runs_here"]:
+                yield f"timer {timer['name']} of {module['name']}"
 
 
 def _wait_moved(client: Client, node: str, groups: set[str], within_s: float) -> Steps[None]:

@@ -197,7 +197,7 @@ class ModuleTimers(Controller):
         """Record the end of the job of `timer` if this node runs one, or kill it if the cluster has given it up."""
         if timer.core.memory.own is None:
             return
-        with suppress(FarmError):  # systemd is asked again in the next step.
+        with suppress(FarmError, OSError):  # systemd is asked again in the next step.
             unit = await systemd.show(timer.config.service)
             runs = unit.has_job or unit.active not in ("inactive", "failed")
             failure = ""
@@ -206,6 +206,9 @@ class ModuleTimers(Controller):
             if timer.core.follow(JobSeen(runs, failure), self._quorum):
                 await systemd.kill(timer.config.service)
             timer.has_news |= timer.core.memory.own is None
+            if failure:  # Else systemd would list it for ever on a node that the module has left.
+                await self._save()
+                await systemd.stop_and_forget(timer.config.service, _IDLE_S)
 
     async def _update_due(self, timer: _LocalTimer) -> None:
         """Work out which times of `timer` follow its newest run."""

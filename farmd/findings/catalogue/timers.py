@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Findings about a module's timers."""
 
-from farmd.base.errors import BadRequest
+from farmd.base.errors import BadRequest, TimedOut
 from farmd.findings.finding import refusal, warning
 
 _ENDS = "The next good run ends this warning"
@@ -39,6 +39,14 @@ SCHEDULE_UNREADABLE = refusal(
     'the schedule "{schedule}"',
     "{cause}",
     'Write one such as "daily", "*:0/15" or "Mon 03:30 Europe/Berlin". See `man systemd.time`',
+)
+DRAIN_JOBS_RUN = refusal(
+    "drain-jobs-run",
+    "drain of {node}",
+    "its connections have ended, but not {jobs}",
+    "Leave {node} switched on, and give the command again",
+    runbook="single-instance",
+    raises=TimedOut,
 )
 NOT_TIMER_RUNS = refusal(
     "not-timer-runs",

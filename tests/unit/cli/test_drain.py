@@ -16,6 +16,7 @@ import pytest
 from farmd.base.errors import DaemonUnreachable, FarmError, Refused, TimedOut
 from farmd.cli.main import run
 from farmd.cli.session import Session
+from farmd.client import Client
 from farmd.findings.catalogue.api import NO_SUCH_FARM_MEMBER
 from farmd.findings.catalogue.operations import (
     DRAIN_ENDED,
@@ -32,6 +33,7 @@ from farmd.model.answers import FarmStatus, MirrorData
 from farmd.operations import members
 from farmd.operations.drain import DrainProgress
 from tests.unit.cli.failing import fails
+from tests.unit.console.stage import Cluster
 from tests.unit.fake_farmd import Served, farm_status, line_of, running_farmctl, serving
 
 
@@ -93,6 +95,19 @@ def test_drain_waits_until_another_node_serves_what_has_moved(
     said = capsys.readouterr()
     assert "waiting until another node serves" in said.err
     assert ("drained in" in said.out) == arrives
+
+
+@pytest.mark.parametrize("job", [{"stopping": True}, {"timers": [{"name": "sweep", "runs_here": True}]}])
+def test_drain_waits_for_the_jobs_on_its_node(ctl, farm, monkeypatch, job):
+    idle = {"name": "tasks", "mode": "light"}
+    answers = [idle | job, idle | job, idle]
+    farm.backend.current["modules"] = [Cluster().said["node1"]["modules"][1]]
+    monkeypatch.setattr(Client, "modules", lambda _: Mock(data={"modules": [answers.pop(0)]}))
+    assert "waiting for the end of" in ctl("drain", "node2").err
+    assert answers == []
+
+    monkeypatch.setattr(Client, "modules", lambda _: Mock(data={"modules": [idle | job]}))
+    assert "of tasks" in ctl("drain", "node2", "--wait", "0.2", code=7).err
 
 
 def test_drain_in_json_is_one_object_a_line(ctl, farm):
