@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from farmd.base.clock import boot_ns
+from farmd.base.errors import FarmError
 from farmd.base.phrases import listed
 from farmd.cluster.engine.kernel.announcer import Announcer, Whereabouts
 from farmd.cluster.engine.report import EngineReport
@@ -27,7 +28,7 @@ from farmd.daemon.modules.pair import PrimaryStandby
 from farmd.daemon.modules.services import StraySweep
 from farmd.daemon.modules.shares import own_group
 from farmd.daemon.policy.eligibility import MET, MODULE, Condition, ConditionState, unknown, unmet
-from farmd.daemon.runtime.controller import Controller, StepResult
+from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.findings.catalogue.modules import MODULE_WAITS, STANDBY_STOPPED
@@ -53,6 +54,8 @@ _BEGINS_S = 3.0
 """Seconds that a supervisor needs to find its application after farmd's restart. After a boot it may be minutes."""
 _LAST_RESORT_S = 3.0
 """A node whose agents fail their probes offers itself when the module has had no owner for this long."""
+_STEADY_S, _REST_S = 5.0, 300.0
+"""After `_STEADY_S` without a change, an application's jobs module takes a step only every `_REST_S`."""
 
 
 class SingleInstance(Controller, Placement):
@@ -105,6 +108,10 @@ class SingleInstance(Controller, Placement):
         self._lease_ends_ns: int | None = None
         """When the lease ends, as the engine reported last; None before its first report."""
         self._waits_until_s = time.monotonic() + _BEGINS_S
+        self._steady: tuple[object, float] = None, 0.0
+        """All that the last step went by, and since when that has not changed."""
+        self.is_resting = False
+        """It takes no steps until `RestingInstances` wakes it."""
         supervisor.machine.allowed = False
         supervisor.subscribe(self.wake)
 
@@ -148,12 +155,46 @@ class SingleInstance(Controller, Placement):
         """Start, stop or freeze the job according to the engine's view. After a change, steps come
         faster for a while.
         """
-        before = self._seen
-        await self._follow_view(await self._report_or_freeze())
+        before, self.is_resting = self._seen, False
+        report = await self._report_or_freeze()
+        await self._follow_view(report)
         self._freezer.follow(await self._groups.folders())
         if self._seen != before:
             self._hurries_until_s = time.monotonic() + _HURRY_S
+        if self._may_rest(report):
+            self.is_resting = True
+            return StepResult(again_s=_REST_S)
         return StepResult(again_s=_HURRIED_S if time.monotonic() < self._hurries_until_s else None)
+
+    def wake_for_news(self, report: EngineReport) -> None:
+        """End this module's rest if the engine's `report`, or its supervisor, says anything new."""
+        self._lease_ends_ns = report.deadline_ns
+        if self._inputs(report) != self._steady[0]:
+            self.wake()
+
+    def _inputs(self, report: EngineReport) -> object:
+        """Return all that the steps of a module that may rest go by, given the engine's `report`."""
+        supervisor, machine = self._supervisor, self._supervisor.machine
+        return (
+            self._observe(report, allowed=machine.allowed),
+            report.unavailability(self._config.me.id, self._group),
+            (machine.state, machine.busy, machine.wanted, machine.waits_for, machine.rests_for, machine.unsure),
+            (supervisor.has_begun, supervisor.serving, supervisor.since, supervisor.is_paused),
+        )
+
+    def _may_rest(self, report: EngineReport) -> bool:
+        """Return whether this is an application's jobs module that has one owner, and waits for no time to pass.
+
+        Also notes what the step has gone by, with the engine's `report`.
+        """
+        module, seen = self._supervisor.config, self._seen
+        has_timing = module.vips or module.hooks or module.failback or self._agents or self.colocation
+        if not module.application or has_timing or any(check.weight or check.elects for check in module.checks):
+            return False
+        if (inputs := self._inputs(report)) != self._steady[0]:
+            self._steady = inputs, time.monotonic()
+        is_settled = seen.has_lease and len(seen.owners) == 1 and not self._preference.is_aside
+        return is_settled and self._supervisor.has_begun and time.monotonic() - self._steady[1] > _STEADY_S
 
     async def _report_or_freeze(self) -> EngineReport:
         """Return the engine's report. Freeze the job if there is no lease, or if a silent engine's lease may have
@@ -411,3 +452,28 @@ class SingleInstance(Controller, Placement):
             is_orphaned=self._has_job
             and any(view.weights[self._group][node] for node in self._names.keys() - view.members),
         )
+
+
+class RestingInstances(Controller):
+    """Watches the engine for all single instances that rest, so that twenty of them cost little more than one."""
+
+    name = "resting modules"
+    every_s = SingleInstance.every_s
+
+    def __init__(self, instances: Sequence[SingleInstance], engine: EngineSupervisor) -> None:
+        super().__init__()
+        self._instances = instances
+        self._engine = engine
+
+    async def step(self) -> StepResult:
+        """Wake the resting instances for which something has changed, and all of them if the engine is silent."""
+        if resting := [instance for instance in self._instances if instance.is_resting]:
+            try:
+                report = await asyncio.wait_for(self._engine.glance(), _ANSWER_S)
+            except (FarmError, TimeoutError):
+                for instance in resting:
+                    instance.wake()
+            else:
+                for instance in resting:
+                    instance.wake_for_news(report)
+        return StepResult(again_s=None if self._instances else UNTIL_WOKEN)

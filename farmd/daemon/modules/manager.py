@@ -21,7 +21,7 @@ from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules.agents import OcfAgents
 from farmd.daemon.modules.all_nodes import AllNodes
 from farmd.daemon.modules.change_plan import plan_change
-from farmd.daemon.modules.light import WILLS, SingleInstance
+from farmd.daemon.modules.light import WILLS, RestingInstances, SingleInstance
 from farmd.daemon.modules.pair import PrimaryStandby
 from farmd.daemon.modules.pair_clients import clients_here
 from farmd.daemon.modules.prerequisites import ModulePrerequisites
@@ -186,6 +186,10 @@ class ModuleManager(Controller):
             for supervisor in self.supervisors.values()
             if isinstance(supervisor.placement, Controller)
         ]
+        placed = (supervisor.placement for supervisor in self.supervisors.values() if supervisor.config.application)
+        self._resting = RestingInstances(
+            [placement for placement in placed if isinstance(placement, SingleInstance)], engine
+        )
         self.children = (self.shares, self._local_routes, *placements, *self._agents.values())
 
     def _make_placement(
@@ -295,6 +299,7 @@ class ModuleManager(Controller):
                 tasks.create_task(self.shares.run(), name="module shares")
                 tasks.create_task(self._local_routes.run(), name="detours")
                 tasks.create_task(super().run(), name="module logs")
+                tasks.create_task(keep_running(self._resting, self._daemon.emit), name="resting modules")
                 if self._former is not None:
                     tasks.create_task(self._former.run(), name="mirrors of former modules")
                 for name, supervisor in self.supervisors.items():

@@ -9,10 +9,11 @@ from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from farmd.config.module.values import ModuleConfig, ModuleMode
+from farmd.config.module.values import ApplicationMark, ModuleConfig, ModuleMode
 from farmd.daemon.modules import light
 from farmd.daemon.modules.light import SingleInstance
 from farmd.daemon.runtime.eligibility import Eligibility
@@ -142,6 +143,32 @@ class Job:
         me = replace(me, unavailable=(Unavailability.NOT_WELL if self.is_unavailable else Unavailability.NONE,))
         asyncio.run(self.module._follow_view(replace(report, peers=(me, *others))))
         return {node for node, weight in self.weights.items() if weight}
+
+
+@pytest.mark.parametrize("news", ["none", "owner", "stop", "silence"])
+async def test_an_applications_steady_jobs_take_no_steps_until_something_changes(monkeypatch, news):
+    monkeypatch.setattr(light, "_STEADY_S", -1)
+    job = Job(application=ApplicationMark("shop")).started()
+    job.supervisor.since = ""
+    job.module._groups = SimpleNamespace(folders=AsyncMock(return_value=[]))
+
+    def owned_by(number):
+        weights = dict.fromkeys(farms.NODES, 0) | {NodeId(number): 100}
+        return farms.report(replace(farms.view(nodes(0, 1, 2)), weights=(weights_table(weights),)))
+
+    engine = job.module._engine
+    engine.glance = AsyncMock(return_value=owned_by(1))
+    assert await job.module.poll() > 60
+
+    job.module.wake = Mock()
+    if news == "owner":
+        engine.glance.return_value = owned_by(2)
+    elif news == "stop":
+        job.machine.stop()
+    elif news == "silence":
+        engine.glance = asyncio.Event().wait
+    await light.RestingInstances([job.module], engine).poll()
+    assert job.module.wake.called is (news != "none")
 
 
 def test_nobody_else_starts_a_job_before_it_has_ended() -> None:
