@@ -13,14 +13,14 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any
 
-from farmd.base.clock import boot_id, utc_text
+from farmd.base.clock import boot_id, utc_of_s, utc_text
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.client import Client
 from farmd.compat import sync_store
 from farmd.config.shared_paths import SharedPath
 from farmd.findings.catalogue.sync import NOT_SHARED, SYNC_BUSY, SYNC_FAILED
 from farmd.model.rolling import CheckOutcome
-from farmd.model.sync import SharedPathData
+from farmd.model.sync import ReleaseData, SharedPathData
 from farmd.sync import copying, trees, wire
 from farmd.sync.application import load_application
 from farmd.sync.changes import ChangeKind, Changes, directories_of, first_of, inverted, significant, some_names
@@ -473,7 +473,7 @@ class SyncNode:
         """Return the status of the shared path `tree`: its versions, state and unpublished changes."""
         record = self.ledger[tree.path]
         local = {} if tree.config.application else significant(tree.live.local)
-        return SharedPathData(
+        data = SharedPathData(
             path=tree.path,
             directory=str(tree.live.place),
             version=record.version.number,
@@ -485,3 +485,7 @@ class SyncNode:
             cause=tree.cause,
             is_certbots=tree.config.certbot,
         )
+        if version := record.version:
+            at = utc_of_s(version.at_ns / 1e9)
+            data["release"] = ReleaseData(version=version.number, at=at, by=version.by, note=version.note)
+        return data
