@@ -182,6 +182,15 @@ def detached(argv: list[str], description: str, unit: str, output: Path | None =
     return _transient(argv, description, [f"--unit={unit}", f"--property=SyslogIdentifier={unit}"], redirection)
 
 
+def attached(argv: list[str], description: str, unit: str, settings: Iterable[tuple[str, str]]) -> list[str]:
+    """Return a command line that runs `argv` as the transient `unit`, with our terminal or our streams, to its end.
+
+    `settings` are those of a [Service] section. The exit status is the program's.
+    """
+    options = [f"--unit={unit}", "--wait", "--pty", "--pipe", "--service-type=simple"]
+    return _transient(argv, description, [*options, *(f"--property={key}={value}" for key, value in settings)], "")
+
+
 def _transient(argv: list[str], description: str, options: list[str], redirection: str) -> list[str]:
     """Return the `systemd-run` command for a shell that runs the shell text `redirection` and then execs `argv`.
 

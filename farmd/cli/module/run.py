@@ -1,0 +1,64 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`farmctl module run`: a one-off command with an application's user, folder, environment and confinement."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import signal
+import subprocess
+from typing import Annotated
+
+import typer
+
+from farmd.apps import layout, units
+from farmd.base import programs
+from farmd.cli.session import Session, verb
+from farmd.findings.catalogue.one_offs import NOT_AN_APPLICATION, ONE_OFF_NEEDS_ROOT, ONE_OFF_TOO_EARLY
+from farmd.host import systemd
+
+_WAIT = 'trap : INT QUIT; "$@"; exit'
+"""A shell stays the unit's main process, because systemd-run reports success for a command that SIGTERM has ended."""
+
+
+@verb()
+def run(
+    session: Session,
+    application: Annotated[str, typer.Argument(metavar="APPLICATION")],
+    command: Annotated[list[str], typer.Argument(metavar="-- COMMAND...", help="The program and its arguments")],
+) -> None:
+    """Run a command on this node as an application does, such as its shell.
+
+    The command runs in the folder of the live release, as the application's user, with its environment, secrets and
+    confinement. It gets this terminal or these streams, and farmctl exits with its status. No shell reads the
+    arguments: for `$NAME` or a pipe, run `sh -c '...'`.
+    """
+    module = session.client().module(application).data
+    if "application" not in module:
+        raise NOT_AN_APPLICATION.error(module=application)
+    name = module["application"]["name"]
+    if os.geteuid():
+        raise ONE_OFF_NEEDS_ROOT.error(module=name)
+    if module["waits_for"] or not layout.folder(name).is_dir():
+        raise ONE_OFF_TOO_EARLY.error(module=name, cause=module["waits_for"] or "it has no release")
+    argv = ["/bin/sh", "-c", _WAIT, "sh", *units.launcher_argv(name, 0, "run"), "--", *command]
+    unit = layout.unit(name, "").removesuffix("@") + f".run-{secrets.token_hex(4)}.service"
+    settings = units.service_settings(name)
+    raise typer.Exit(_run_unit(unit, systemd.attached(argv, f"farmd: a one-off of {name}", unit, settings)))
+
+
+def _run_unit(unit: str, argv: list[str]) -> int:
+    """Run the `systemd-run` command `argv`, and return its exit status. The `unit` ends when farmctl does."""
+
+    def exit_by(number: int, _frame: object) -> None:
+        """Leave as a shell reports an end by the signal `number`."""
+        raise SystemExit(128 + number)
+
+    for number in (signal.SIGHUP, signal.SIGTERM):
+        signal.signal(number, exit_by)
+    with subprocess.Popen(argv) as process:
+        try:
+            status = process.wait()
+        finally:  # Else the command would go on without anybody who reads its output.
+            programs.run(["systemctl", "stop", "--", unit])
+    return status if status >= 0 else 128 - status
