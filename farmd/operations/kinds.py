@@ -14,6 +14,7 @@ KINDS = {
     "remove": "farmd.operations.members",
     "restart": "farmd.operations.module_roll:RESTART",
     "roll": "farmd.operations.module_roll:ROLL",
+    "secret": "farmd.operations.secret_change",
     "upgrade": "farmd.operations.upgrade",
 }
 """By the name in records: the module, and the name of its `OperationKind` unless that is `KIND`."""

@@ -47,7 +47,7 @@ def restart_in_turn(run: Run[ModuleRollOrder, RollState]) -> Steps[None]:
 
         def take_turn(node: str) -> Steps[None]:
             """Restart the module on `node`, with the node drained meanwhile."""
-            return roll.while_drained(node, _restart(roll, node, module, verb, pace.check_s))
+            return roll.while_drained(node, restart_on(roll, node, module, verb, pace.check_s))
 
         finished = yield from _each_node_left(
             run, roll, sorted(started, key=lambda node: before[node]["serving"]), take_turn
@@ -88,7 +88,7 @@ def run_in_turn(run: Run[ModuleRollOrder, RollState]) -> Steps[None]:
                 cause = failure or f"farmd has restarted while {script} ran, so its result is unknown"
                 raise ROLL_SCRIPT_FAILED.error(module=module, node=node, cause=cause)
             if run.order.restarts and before[node]["wanted"]:
-                yield from _restart(roll, node, module, "restart", pace.check_s, is_result=False)
+                yield from restart_on(roll, node, module, "restart", pace.check_s, is_result=False)
 
         finished = yield from _each_node_left(
             run, roll, list(before), lambda node: roll.while_drained(node, run_script(node))
@@ -163,7 +163,7 @@ def _module_by_node(roll: Roll, module: str) -> dict[str, ModuleData]:
     return statuses
 
 
-def _restart(roll: Roll, node: str, module: str, verb: str, within_s: float, *, is_result: bool = True) -> Steps[None]:
+def restart_on(roll: Roll, node: str, module: str, verb: str, within_s: float, *, is_result: bool = True) -> Steps[None]:
     """Send the command `verb` to `module` on `node`, and wait until the module is ready.
 
     Raises FarmError if it fails to start, or is not ready within `within_s`. `is_result` yields its state as a result
