@@ -617,6 +617,7 @@ class Client:
         body: dict[str, object] = {"vip": wanted.vip, "service": wanted.service, "with": wanted.other}
         body |= {"image": wanted.image} if wanted.image else {}
         body |= {"to": wanted.to} if wanted.to else {}
+        body |= {"hosts": "\n".join(wanted.hosts)} if wanted.hosts else {}
         body |= {"to_is_new": True} if wanted.to_is_new else {}
         body |= {"ports": " ".join(wanted.ports), "directories": "\n".join(wanted.directories)}
         return self._call("POST", f"/v1/catalogue/{quote(name, safe='')}", "ModulePlan", body)

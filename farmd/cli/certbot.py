@@ -10,6 +10,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Sequence
+from functools import partial
 from itertools import chain, count
 from pathlib import Path
 from typing import Annotated
@@ -21,8 +22,11 @@ from farmd.base.places import DEFAULT_CONFIG
 from farmd.cli.output import print_note, say
 from farmd.cli.session import Session, verb
 from farmd.cli.sync import LossOption
+from farmd.config.module.acme_accounts import LETS_ENCRYPT, find_accounts
 from farmd.config.module.sharing import CERTBOT_CHALLENGES, certbot_module
+from farmd.findings.catalogue.sync import SYNC_BUSY
 from farmd.findings.catalogue.tools import (
+    ACCOUNT_NOT_MADE,
     CERTBOT_FAILED,
     CERTBOT_MISSING,
     CERTBOT_NOT_SHARED,
@@ -32,13 +36,16 @@ from farmd.findings.catalogue.tools import (
 )
 from farmd.findings.catalogue.usage import AUTHENTICATOR_IS_LOCAL, CERTBOT_TOKEN_MISSING
 from farmd.model.sync import CONSOLE_LINK
-from farmd.operations.progress import run, wait
+from farmd.operations.progress import retry, run, wait
 from farmd.operations.sync import sync
 
 _PROXIES_S = 3.0
 """Each farmd looks for new tokens once a second, and hands them to its HAProxy."""
 _HOOK = "farmctl certbot --hook"
 _OWN_AUTHENTICATOR = re.compile(r"-a$|--authenticator|--dns-|--manual-auth-hook")
+_NAMES_DOMAINS = re.compile(r"-[dc]|--(domain|cert-name|csr|config(=|$))")
+_DEPLOYMENT_S = 1800.0
+"""A deployment keeps all shared paths locked, so a hook waits this long for one."""
 _LOCAL_AUTHENTICATORS = ("--webroot", "--standalone", "--nginx", "--apache")
 _TOKEN = re.compile(r"[A-Za-z0-9_-]+")
 _AGENT_S, _TOKEN_S = 60.0, 86400
@@ -65,6 +72,9 @@ def certbot(
     The first time, this adds the module certbot: it shares /etc/letsencrypt, and runs certbot's timer on one node.
     Each HTTP-01 token is on all nodes before it is validated, so the web server must serve /etc/letsencrypt/challenges
     at /.well-known/acme-challenge. With a DNS plugin's options, no token is needed.
+
+    With --agree-tos -m MAIL and no name, this only makes the cluster's ACME account. farmd then gets the certificates
+    for all host names of sites and applications by itself.
     """
     if hook:
         _run_hook(session, hook)
@@ -73,21 +83,41 @@ def certbot(
         raise AUTHENTICATOR_IS_LOCAL.error(option=local_authenticators[0])
     if shutil.which("certbot") is None:
         raise CERTBOT_MISSING.error()
+    arguments = arguments or []
+    only_registers = "--agree-tos" in arguments and not any(map(_NAMES_DOMAINS.match, arguments))
     if _certbot_directory(session) is None:
-        _add_certbot_module(session, yes)
+        _add_certbot_module(session, yes, is_for_proxy=only_registers)
     if not session.follow(wait(lambda: _certbot_directory(session) is not None, _AGENT_S, what="the sync agent")):
         raise CERTBOT_NOT_SHARED_YET.error()
     folder = _certbot_directory(session)
     assert folder is not None
     session.follow(sync(session, "publish", [str(folder)], accept=accept, note="before certbot"))
+    if only_registers:
+        _register(session, folder, arguments)
+        return
     environment = os.environ | {"FARMCTL_SOCKET": str(session.socket)} | ({"FARMD_CONSOLE": "1"} if console else {})
-    status = subprocess.run(_certbot_command(folder, arguments or ()), env=environment, check=False).returncode
+    status = subprocess.run(_certbot_command(folder, arguments), env=environment, check=False).returncode
     # certbot goes on if a hook fails. And it calls none if it keeps a certificate, or fails early.
     session.follow(sync(session, "publish", [str(folder)], note="after certbot"))
     if status:
         raise CERTBOT_FAILED.error(status=status, folder=folder / CERTBOT_CHALLENGES)
     if console and not (folder / CONSOLE_LINK).is_symlink():
         raise CERTIFICATE_NOT_RENEWED.error()
+
+
+def _register(session: Session, folder: Path, arguments: Sequence[str]) -> None:
+    """Run `certbot register` with `arguments` in the directory `folder`, and publish the account to all nodes.
+
+    Does nothing if `folder` has an account at that server.
+    """
+    option = re.search(r"--server[= ](\S+)", " ".join(arguments))
+    server = option[1] if option else LETS_ENCRYPT
+    if all(account.server != server for account in find_accounts(folder)):
+        argv = ["certbot", "register", "--config-dir", str(folder), "--no-eff-email", *arguments]
+        if status := subprocess.run(argv, check=False).returncode:
+            raise ACCOUNT_NOT_MADE.error(status=status)
+        session.follow(sync(session, "publish", [str(folder)], note="ACME account"))
+    say("The cluster has an ACME account. farmd gets and renews the certificates for all host names of its sites.")
 
 
 def _certbot_command(folder: Path, arguments: Sequence[str]) -> list[str]:
@@ -109,10 +139,10 @@ def _certbot_directory(session: Session) -> Path | None:
     return next((Path(path["directory"]) for path in paths if path["is_certbots"]), None)
 
 
-def _add_certbot_module(session: Session, yes: bool) -> None:
+def _add_certbot_module(session: Session, yes: bool, *, is_for_proxy: bool = False) -> None:
     """Add the module that shares certbot's directory and runs its timer, unless a shared path is certbot's already.
 
-    Prints the module.toml, and asks first unless `yes` is set.
+    Prints the module.toml, and asks first unless `yes` is set. If it `is_for_proxy`, no reload command is missed.
     """
     from farmd.cli.module.install import terminal_operator
     from farmd.config.farm import reader
@@ -129,7 +159,7 @@ def _add_certbot_module(session: Session, yes: bool) -> None:
     names = chain(["certbot"], (f"certbot{number}" for number in count(2)))
     name = next(candidate for candidate in names if candidate not in taken)
     say(text := certbot_module(installed[0], config.shared))
-    if "reload_command" not in tables(text)["shared"][0] and not config.proxied:
+    if "reload_command" not in tables(text)["shared"][0] and not (config.proxied or is_for_proxy):
         print_note(f"farmctl: no shared path has a reload_command. Add one with `farmctl module edit {name}`")
     if not yes:
         operator.agree("Add this module?", default=True)
@@ -153,7 +183,8 @@ def _run_hook(session: Session, hook: str) -> None:
             _set_token(folder / CERTBOT_CHALLENGES, is_there=hook == "auth")
     if hook == "deploy" or os.environ.get("CERTBOT_REMAINING_CHALLENGES", "0") == "0":
         # A node that died in an earlier renewal has changes left. They must not keep the certificate from renewal.
-        run(sync(session, "publish", [str(folder)], accept=["overwrite"], note=f"certbot: {hook}"))
+        publish = partial(sync, session, "publish", [str(folder)], accept=["overwrite"], note=f"certbot: {hook}")
+        retry(lambda: run(publish()), _DEPLOYMENT_S, SYNC_BUSY.matches, 1.0)
         if hook == "auth" and session.client().status().data.get("proxies"):
             time.sleep(_PROXIES_S)
 

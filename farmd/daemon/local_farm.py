@@ -50,6 +50,7 @@ from farmd.daemon.network.fence import BalancerFence
 from farmd.daemon.network.firewall import FirewallMonitor
 from farmd.daemon.network.following import InterfaceFollower
 from farmd.daemon.network.host import HostController
+from farmd.daemon.network.host_certificates import HostCertificates
 from farmd.daemon.network.keepalive import KeptConnections
 from farmd.daemon.network.limit_refusals import LimitRefusals
 from farmd.daemon.network.link_load import LinkLoad
@@ -134,6 +135,7 @@ class LocalFarm:
         keep_alive = None
         clients = ClientSockets(config, self._hash_key)
         daemon.add(proxies := NodeProxies(config, engine, nodes, emit))
+        daemon.add(HostCertificates(config, engine, proxies, emit))
         if filter_ is not None:
             daemon.add(balancing := LoadBalancing(config, clients, engine, self._eligibility, self._weights, emit))
             daemon.add(keep_alive := KeptConnections(config, self._hash_key, clients, engine, balancing, emit))

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from farmd.diagnosis.clients import ServiceClients
 from farmd.findings.catalogue.network import VIP_CLAIMED
+from farmd.findings.catalogue.balancing import CLIENTS_GET_ERRORS
 from farmd.findings.finding import Finding
 from farmd.model.cluster.nodes import SILENT, MemberState, Role
 from farmd.model.cluster.unavailability import Unavailability
@@ -69,6 +70,12 @@ def proxied_requests(name: str, statuses: Mapping[str, FarmStatus]) -> ProxiedRe
     return ProxiedRequests(name, statuses)
 
 
+def _count_applications(name: str, statuses: Mapping[str, FarmStatus]) -> int:
+    """Return how many applications stand behind the service `name`; 0 if it is no proxy."""
+    proxies = (proxy for status in statuses.values() for proxy in status.get("proxies", ()))
+    return len({proxy["application"] for proxy in proxies if proxy["module"] == name})
+
+
 def is_about_rule(problem: ProblemData, rule: RuleData) -> bool:
     """Return whether `problem` is a failed probe of the VIP, protocol and port of `rule`."""
     values = problem.get("values", {})
@@ -92,9 +99,13 @@ def _of_group(
     ]
     running = [member for member in members if _runs(name, member, view, statuses.get(member["name"]))]
     clients = proxied_requests(name, statuses) or ServiceClients(name, statuses)
+    # One site may have all requests of a proxy. Its failures are its own, and say nothing about the others.
+    is_shared = _count_applications(name, statuses) > 1
     if not running and clients.are_served:
         running = [member for member in members if _is_last_resort(name, member, modules.get(member["name"]))]
-    elif clients.all_fail and all("traffic" in statuses.get(member["name"], ()) for member in running):
+    elif (
+        clients.all_fail and not is_shared and all("traffic" in statuses.get(member["name"], ()) for member in running)
+    ):
         running = []
     rules = [rule for rule in view["rules"] if rule["group"] == name]
     dead = [
@@ -111,7 +122,9 @@ def _of_group(
         modules=modules,
         replicas=replicas,
         dead_ports=[] if dead == rules else list(dict.fromkeys(f"{rule['ports']}/{rule['protocol']}" for rule in dead)),
-        client_findings=list(clients.findings()),
+        client_findings=[
+            finding for finding in clients.findings() if not (is_shared and CLIENTS_GET_ERRORS.matches(finding))
+        ],
     )
 
 

@@ -25,6 +25,8 @@ class ReadyOptions:
     """A proxy: the application's module and port, such as `shop:8000`."""
     to_is_new: bool = False
     """A proxy: the same change adds the application, so nothing has to listen on its port yet."""
+    hosts: tuple[str, ...] = ()
+    """A proxy: `to` gets only the requests for these host names, as a site."""
 
 
 @dataclass(frozen=True, slots=True)

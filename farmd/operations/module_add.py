@@ -139,17 +139,17 @@ def _add_from_template(cluster: Clients, config: Path, new: NewModule, name: str
     source = new.source
     wanted = new.wanted
     try:
-        plan = _plan(cluster, source.name, name, wanted)
+        plan = plan_module(cluster, source.name, name, wanted)
     except Refused as error:
         if not MIRROR_PORT_CLOSED.matches(error):
             raise
         operator.offer_mirror_port(error.values["nodes"], error.values["mirror_port"])
-        plan = _plan(cluster, source.name, name, wanted)
+        plan = plan_module(cluster, source.name, name, wanted)
     current = config.absolute().parent / MODULES / name
     plan["text"] = with_access_logs(plan["text"], new.access_logs)
     plan["text"] = with_affinity(plan["text"], _affinity(config, current, plan["text"], new, operator))
     plan["text"] = with_data_settings(plan["text"], name, new.ack, new.backup)
-    with _drafted(current, plan["text"], new) as draft:
+    with drafted(current, plan["text"], new) as draft:
         with store.prepared(config, draft, {}, name):
             pass  # It raises what `store.add` would raise.
         if new.access_logs and load_any(draft).balance is Balance.FIXED:
@@ -159,18 +159,18 @@ def _add_from_template(cluster: Clients, config: Path, new: NewModule, name: str
             pair = tables(plan["text"])
             operator.offer_mirror_port(pair.get("nodes", ()), pair.get("mirror_port", MIRROR_PORT))
             patient_client(cluster).compare_configuration(module=name, module_toml=plan["text"], ask_all=True)
-        if is_managed(config) and wanted.to:  # Each node needs HAProxy, and the ports.
+        if is_managed(config) and "proxy" in tables(plan["text"]):  # Each node needs HAProxy, and the ports.
             text = read_text(draft / MODULE_FILE)
             patient_client(cluster).compare_configuration(module=name, module_toml=text, ask_all=True)
         if not current.is_dir():
-            yield from _propose(plan, wanted, operator)
+            yield from propose(plan, wanted, operator)
         elif difference := _difference(current, draft):
-            yield from _propose(plan | {"text": difference}, wanted, operator, f"Add this to module {name}")
+            yield from propose(plan | {"text": difference}, wanted, operator, f"Add this to module {name}")
         else:
             remark = f"there is nothing to add. To change or remove a setting, run `farmctl module edit {name}`"
             yield Progress("plan", remark, kind="remark")
             return
-    with _drafted(current, plan["text"], new) as draft:  # The module may have changed while the person read.
+    with drafted(current, plan["text"], new) as draft:  # The module may have changed while the person read.
         store.add(config, draft, {}, name)
 
 
@@ -201,7 +201,7 @@ def _affinity(config: Path, current: Path, plan: str, new: NewModule, operator: 
 
 
 @contextmanager
-def _drafted(current: Path, plan: str, new: NewModule) -> Iterator[Path]:
+def drafted(current: Path, plan: str, new: NewModule) -> Iterator[Path]:
     """Yield a temporary folder with the planned module, whose module.toml is the text `plan`.
 
     If the module's folder `current` exists, the draft is a copy of it, extended by `plan` and the options of `new`.
@@ -234,7 +234,7 @@ def refuse_lost_vips(modules: Sequence[ModuleData], name: str, vip: str) -> None
         raise MODULE_HAS_OTHER_VIPS.error(module=name, lost=lost, vip=vip)
 
 
-def _plan(cluster: Clients, name: str, module: str, wanted: ReadyOptions) -> PlanData:
+def plan_module(cluster: Clients, name: str, module: str, wanted: ReadyOptions) -> PlanData:
     """Ask the local farmd to plan a module called `module` from the template `name`, and return the plan.
 
     Without a VIP in `wanted`, the module's or the cluster's only VIP is taken.
@@ -255,7 +255,7 @@ def _plan(cluster: Clients, name: str, module: str, wanted: ReadyOptions) -> Pla
     return client.plan_module(name, wanted).data
 
 
-def _propose(plan: PlanData, wanted: ReadyOptions, operator: Operator, ask: str = "Add this module") -> Steps[None]:
+def propose(plan: PlanData, wanted: ReadyOptions, operator: Operator, ask: str = "Add this module") -> Steps[None]:
     """Show the `plan` for a module, and ask the operator the question `ask`. Raises if they decline.
 
     `--yes` skips the question, but then a plan that sets aside data on the other node is refused.

@@ -12,6 +12,7 @@ from pathlib import Path
 from farmd.base.errors import FarmError
 from farmd.base.phrases import some_of
 from farmd.config.farm.values import HTTPS_PORTS, FarmConfig
+from farmd.config.module.proxy_text import PROXY_MODULE, WEB_PORTS, proxy_module_text
 from farmd.config.module.proxying import STATIC_UNIT_PREFIX, UNIT_PREFIX, upstreams
 from farmd.config.module.values import ModuleConfig, ProxySettings
 from farmd.findings.catalogue.proxy import (
@@ -34,15 +35,20 @@ from farmd.proxy.routing import route
 from farmd.proxy.stock_nginx import NGINX_UNIT, is_stock_nginx
 from farmd.proxy.template import ProxyBackends, ProxySite
 
-TEMPLATE = "proxy"
-_REDIRECT = "http-request redirect scheme https code 301 unless { req.hdr(x-forwarded-proto) https }"
+TEMPLATE = PROXY_MODULE
+_SITES_NOTE = (
+    "farmd gets a certificate for each host name once the cluster has an ACME account: "
+    "`farmctl cluster certbot --agree-tos -m MAIL`. Until then, a name is served in plain HTTP"
+)
 
 
 def plan(wanted: ReadyOptions, config: FarmConfig, failing: Collection[str] = ()) -> PlanData:
-    """Plan the module.toml of a proxy, which has port 443 if there is a certificate. Raises BadRequest.
+    """Plan the module.toml of a proxy, which has port 443 if it is for sites or there is a certificate. Raises BadRequest.
 
     `failing` are the modules that do not serve on this node now. Their ports may be closed for a restart.
     """
+    if not (wanted.to or wanted.hosts) and any(module.site for module in config.modules):
+        return PlanData(text=proxy_module_text(wanted.vip, wanted.ports or WEB_PORTS), notes=[_SITES_NOTE])
     target = re.fullmatch(r"([\w-]+):([1-9][0-9]{0,4})", wanted.to, re.ASCII)
     if target is None:
         raise PROXY_TARGET_INVALID.error(module=TEMPLATE, to=wanted.to and repr(wanted.to[:60]))
@@ -52,14 +58,8 @@ def plan(wanted: ReadyOptions, config: FarmConfig, failing: Collection[str] = ()
     if is_silent and application not in failing:
         raise PROXY_TARGET_SILENT.error(port=port, address=config.me.addresses[0], me=config.me.name)
     certificates = [folder.name for folder in files.certbot_certificates()]
-    ports = wanted.ports or (("80/tcp", "443/tcp") if certificates else ("80/tcp",))
+    ports = wanted.ports or (WEB_PORTS if certificates or wanted.hosts else WEB_PORTS[:1])
     numbers = [int(text.partition("/")[0]) for text in ports]
-    lines = [f"# HAProxy on every node, before {application}", "", "[proxy]", f'to = "{wanted.to}"']
-    lines += [f"lines = '''\n{_REDIRECT}\n'''"] if {80, 443} <= set(numbers) else []
-    lines += ["", "[[vip]]", f'address = "{ip_address(wanted.vip)}"']
-    for number, text in zip(numbers, ports, strict=True):
-        lines += ["", "[[rule]]", f"port = {number}", f'affinity = "{Affinity.CLIENT_IP_PORT}"']
-        lines += ['protocol = "udp"'] if text.endswith("/udp") else []
     notes = [
         f"the proxies send requests to port {port} of the nodes in plain HTTP, so that hop is not encrypted. "
         "That port is not served at the VIP",
@@ -70,11 +70,13 @@ def plan(wanted: ReadyOptions, config: FarmConfig, failing: Collection[str] = ()
             f"{application} is down or restarting on {config.me.name}, so farmd cannot tell whether port {port} is "
             "right. The application must listen there on all addresses"
         )
-    if not set(numbers).intersection(HTTPS_PORTS):
+    if wanted.hosts:
+        notes.append(_SITES_NOTE)
+    elif not set(numbers).intersection(HTTPS_PORTS):
         notes.append("for HTTPS, run `farmctl cluster certbot -d NAME`, and then this command again")
     elif certificates:
         notes.append(f"HTTPS uses certbot's certificates for {some_of(certificates)}, and loads renewed ones by itself")
-    return PlanData(text="\n".join(lines) + "\n", notes=notes)
+    return PlanData(text=proxy_module_text(wanted.vip, ports, "" if wanted.hosts else wanted.to), notes=notes)
 
 
 def _affinity_note(config: FarmConfig, application: str) -> str:

@@ -118,6 +118,7 @@ def offer_for_module(session: Session, config: Path, name: str, *, yes: bool) ->
     without asking.
     """
     from farmd.config.farm import reader
+    from farmd.config.module.proxying import upstreams
 
     try:
         farm = reader.load(config)
@@ -127,10 +128,9 @@ def offer_for_module(session: Session, config: Path, name: str, *, yes: bool) ->
         if module.pair and module.pair.nodes:
             offer_for_mirror(session, module.pair.nodes, module.pair.port, yes=yes)
         nodes = module.pair.nodes if module.pair else [member.name for member in farm.nodes]
-        if module.proxy:
-            offer_to_open(
-                {node: _peer_port_examiner(session, node, module.proxy.port, nodes) for node in nodes}, yes=yes
-            )
+        proxied_ports = [port for upstream in upstreams(module, farm.modules) for port in upstream.ports]
+        if proxied_ports := proxied_ports or list(module.proxied_ports):
+            offer_to_open({node: _peer_port_examiner(session, node, proxied_ports, nodes) for node in nodes}, yes=yes)
         rules = () if module.floating else module.rules  # Those of a floating VIP would open every port.
         ports = [f"{rule.ports[0]}-{rule.ports[-1]}/{rule.protocol}{'6' * (rule.vip.version == 6)}" for rule in rules]
         vips = [str(rule.vip) for rule in rules]
@@ -178,12 +178,12 @@ def _node_examiner(session: Session, node: str, ports: Sequence[str], peer: str,
     return examine
 
 
-def _peer_port_examiner(session: Session, node: str, port: int, peers: Sequence[str]) -> Examine:
-    """Return a function that checks, and can open, the TCP `port` in the firewall of `node` for all `peers`."""
+def _peer_port_examiner(session: Session, node: str, ports: Sequence[int], peers: Sequence[str]) -> Examine:
+    """Return a function that checks, and can open, the TCP `ports` in the firewall of `node` for all `peers`."""
 
     def examine(opens: bool) -> FirewallData:
-        """Check the port for each peer, open it if `opens` is true, and merge the reports into one."""
-        reports = [_node_examiner(session, node, [f"{port}/tcp"], peer)(opens) for peer in peers]
+        """Check the ports for each peer, open them if `opens` is true, and merge the reports into one."""
+        reports = [_node_examiner(session, node, [f"{port}/tcp" for port in ports], peer)(opens) for peer in peers]
         data = max(reports, key=lambda report: len(report["closed"])).copy()
         data["closed"] = [opening for report in reports for opening in report["closed"]]
         return data

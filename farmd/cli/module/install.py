@@ -74,6 +74,10 @@ AccessLogOption = Annotated[
         help="Template on all nodes: an access log in which farmd looks for HTTP errors; repeatable",
     ),
 ]
+HostOption = Annotated[
+    list[str] | None,
+    typer.Option("--host", metavar="NAME", help="Template proxy: --to gets only this host name's requests; repeatable"),
+]
 ToOption = Annotated[str, typer.Option("--to", metavar="MODULE:PORT", help="Template proxy: the application behind it")]
 ImageOption = Annotated[
     str, typer.Option("--image", metavar="SIZE", help="Template with data: keep the data in an image, e.g. 20G")
@@ -187,6 +191,7 @@ def add(
     config: ConfigOption = DEFAULT_CONFIG,
     affinity: AffinityOption = None,
     to: ToOption = "",
+    host: HostOption = None,
     ack: ModuleAckOption = "",
     backup: BackupOption = None,
 ) -> None:
@@ -216,6 +221,12 @@ def add(
         source, name, wanted, parse_settings(settings or []), tuple(access_log or ()), parse_affinity(affinity)
     )
     request = replace(request, ack=ack, backup=load_backup_file(backup) if backup else {})
+    if host:
+        from farmd.operations.site_add import add_site
+
+        request = replace(request, wanted=replace(wanted, hosts=tuple(host)))
+        session.follow(add_site(session, config, request, terminal_operator(session, yes)))
+        return
     session.follow(add_module(session, config, request, terminal_operator(session, yes)))
 
 

@@ -36,6 +36,8 @@ def extended(text: str, plan: str, file: Path) -> str:
     edits += _new_in_shared(old, new)
     if old.proxy and new.proxy and new.proxy.lines and not old.proxy.lines and len(new.rules) > len(old.rules):
         edits.append(Set(("proxy", "lines"), new.proxy.lines))  # The redirect to a new HTTPS port.
+    if old.proxy and new.proxy and new.proxy.module and not old.proxy.module:
+        edits.append(Set(("proxy", "to"), planned["proxy"]["to"]))
     handshakes = {check.target for check in new.checks if check.speaks == TLS}
     for i, table in enumerate(values_of(text).get("check", ())):
         if table.get("tcp") in handshakes and "speaks" not in table:
@@ -105,7 +107,8 @@ def _is_same_application(old: ModuleConfig, new: ModuleConfig) -> bool:
     if old.pair or new.pair:  # A plan assumes a new mirror.
         return False
     if old.proxy and new.proxy:
-        return (old.proxy.module, old.proxy.port) == (new.proxy.module, new.proxy.port)
+        targets = {(proxy.module, proxy.port) for proxy in (old.proxy, new.proxy) if proxy.module}
+        return len(targets) < 2
     if new.floating:  # It names no service: only its checks say what it is for.
         return old.floating and {check.target for check in new.checks} <= {check.target for check in old.checks}
     return all(_has_unit(old, unit) for unit in new.services[-1:])  # Those before it are its backends.

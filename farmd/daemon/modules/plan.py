@@ -86,7 +86,7 @@ async def plan(
     """
     if name == proxy_plan.TEMPLATE:
         return await asyncio.to_thread(proxy_plan.plan, wanted, config, failing)
-    if wanted.to:
+    if wanted.to or wanted.hosts:
         raise TARGET_WITHOUT_PROXY.error(module=name)
     if wanted.other:
         refuse_unfit_standby(config, wanted.other)

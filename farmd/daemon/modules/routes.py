@@ -108,13 +108,16 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
         image: str = "",
         to: str = "",
         to_is_new: bool = False,
+        hosts: str = "",
     ) -> PlanData:
         """Return what adding a module from a template would write. For an empty field, use what this node has."""
         try:
             ip_address(vip)
         except ValueError:
             raise NOT_A_VIP.error(vip=repr(vip)) from None
-        wanted = ReadyOptions(vip, service, _parse_ports(ports), with_, _lines(directories), image, to)
+        wanted = ReadyOptions(
+            vip, service, _parse_ports(ports), with_, _lines(directories), image, to, hosts=_lines(hosts)
+        )
         failing = [name for name, supervisor in host.supervisors.items() if not supervisor.serving]
         failing += [to.partition(":")[0]] if to_is_new else []
         return await module_plan.plan(module, wanted, config, nodes, failing)

@@ -56,7 +56,14 @@ PROXY_TARGET_INVALID = refusal(
     "Write shop:8000 in --to, for example",
     raises=BadRequest,
 )
-TARGET_WITHOUT_PROXY = PROXY_TARGET_INVALID.variant(text="{module} is not a proxy", remedy="Leave --to out")
+TARGET_WITHOUT_PROXY = PROXY_TARGET_INVALID.variant(text="{module} is not a proxy", remedy="Leave --to and --host out")
+HOSTS_WITHOUT_MODULE = PROXY_TARGET_INVALID.variant(
+    text="there is no module {module} with a module.toml",
+    remedy="Add it with `farmctl module add`, or convert its package with `farmctl module convert`",
+)
+HOSTS_OF_APPLICATION = PROXY_TARGET_INVALID.variant(
+    text="{module} has its host names from its farm-app.toml", remedy="Change `hosts` there, and deploy it"
+)
 PROXY_TARGET_SILENT = PROXY_TARGET_INVALID.variant(
     text="nothing listens on port {port} at {address}, where the other nodes would reach {me}",
     remedy="Start the application, and let it listen on all addresses. 127.0.0.1 is not enough",
@@ -76,6 +83,27 @@ SITE_WITHOUT_PROXY = warning(
     "Add one with `farmctl module add proxy`",
     runbook="proxy",
     after_s=30.0,
+)
+ACME_ACCOUNT_MISSING = warning(
+    "acme-account-missing",
+    "farmd cannot get certificates for {hosts}, because the cluster has no account at a certificate authority",
+    "Install certbot on every node, and run once: `farmctl cluster certbot --agree-tos -m YOUR-MAIL-ADDRESS`",
+    runbook="proxy",
+    varying=("hosts",),
+)
+HOST_CERTIFICATE_REFUSED = warning(
+    "host-without-certificate",
+    "{host} of {module} has got no certificate: {cause}",
+    "The name must lead to port 80 of the proxy's VIP, also from the internet; {log} has certbot's output. farmd tries "
+    "again when the name's addresses change, and after growing pauses. To try now: `farmctl cluster certbot -d {host}`",
+    runbook="proxy",
+    after_s=15.0,  # The proxy needs some seconds to see a new certificate.
+    logged_as="proxy.certificate",
+    varying=("cause",),
+)
+HOST_NOT_IN_DNS = HOST_CERTIFICATE_REFUSED.variant(
+    text="{host} of {module} is not in the DNS, and has got no certificate: {cause}",
+    remedy="Point the name at the proxy's VIP, and farmd tries again. {log} has certbot's output",
 )
 PROXY_CERTIFICATE_EXPIRES = warning(
     "proxy-certificate-expires",

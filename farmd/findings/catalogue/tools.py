@@ -100,6 +100,7 @@ CERTBOT_FAILED = EDITOR_FAILED.variant(
     text="it has failed with status {status}",
     remedy="See its message above. Each node must serve {folder} at /.well-known/acme-challenge",
 )
+ACCOUNT_NOT_MADE = CERTBOT_FAILED.variant(remedy="See its message above")
 CERTBOT_NOT_SHARED = refusal(
     "certbot-not-shared",
     "certbot's hook",

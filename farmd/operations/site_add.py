@@ -1,0 +1,72 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Gives a module host names, and adds the proxy for them if there is none: `module add proxy --host`."""
+
+from __future__ import annotations
+
+import difflib
+import os
+from collections.abc import Sequence
+from pathlib import Path
+
+from farmd.config.edit import Append, Set, edit
+from farmd.config.module import store
+from farmd.config.module.folder import MODULES, load_modules
+from farmd.config.module.proxy_text import PROXY_MODULE
+from farmd.config.module.reader import MODULE_FILE, parse_module
+from farmd.config.module.values import ModuleConfig
+from farmd.config.toml_text import read_text
+from farmd.findings.catalogue.proxy import HOSTS_OF_APPLICATION, HOSTS_WITHOUT_MODULE
+from farmd.operations.clients import Clients
+from farmd.operations.module_add import NewModule, drafted, plan_module, propose
+from farmd.operations.module_change import put_in_force, refuse_other_edits
+from farmd.operations.operator import Operator
+from farmd.operations.progress import Steps
+
+
+def add_site(cluster: Clients, config: Path, new: NewModule, operator: Operator) -> Steps[None]:
+    """Add the host names of `new` to the `[site]` of the module that its `to` names, and put that in force.
+
+    The same change adds the proxy, or the ports that it lacks. A refusal restores both modules.
+    """
+    modules = {module.name: module for module in load_modules(config)}
+    proxy = new.name or next((module.name for module in modules.values() if module.proxy), PROXY_MODULE)
+    refuse_other_edits(cluster, config, proxy)
+    plan = plan_module(cluster, new.source.name, proxy, new.wanted)
+    name, _, port = new.wanted.to.partition(":")
+    module = modules.get(name)
+    if module is None or module.source != MODULE_FILE:
+        raise HOSTS_WITHOUT_MODULE.error(module=name)
+    if module.application:
+        raise HOSTS_OF_APPLICATION.error(module=name)
+    site_text = _with_site(module, new.wanted.hosts, int(port))
+    proxy_folder = config.absolute().parent / MODULES / proxy
+    with drafted(proxy_folder, plan["text"], new) as proxy_draft:
+        changes = _difference(module.folder, site_text) + _difference(
+            proxy_folder, read_text(proxy_draft / MODULE_FILE)
+        )
+        yield from propose(plan | {"text": "\n".join(changes)}, new.wanted, operator, "Make this change")
+        with store.undone_if_refused(config, name), store.undone_if_refused(config, proxy):
+            with store.copied(module.folder, {}, lambda _: None) as site_draft:
+                (site_draft / MODULE_FILE).write_bytes(site_text.encode())
+                store.add(config, site_draft, {}, name)
+            store.add(config, proxy_draft, {}, proxy)
+            operator.offer_module_ports(config, proxy)
+            result = f"{proxy} sends {name} the requests for its host names: see `farmctl status {name}`"
+            yield from put_in_force(cluster, config, result, proxy)
+
+
+def _with_site(module: ModuleConfig, hosts: Sequence[str], port: int) -> str:
+    """Return the module.toml of `module` with a `[site]` at `port` that also has `hosts`. Raises ConfigError."""
+    text = edit(read_text(module.file), Set(("site", "port"), port), file=str(module.file))
+    known = set(module.site.hosts if module.site else ())
+    additions = [Append(("site", "hosts"), host) for host in dict.fromkeys(hosts) if host not in known]
+    text = edit(text, *additions, file=str(module.file))
+    parse_module(text, module.file)
+    return text
+
+
+def _difference(folder: Path, text: str) -> list[str]:
+    """Return the lines of a unified diff from the module.toml in `folder`, which may be missing, to `text`."""
+    old = read_text(folder / MODULE_FILE) if os.path.isdir(folder) else ""
+    names = f"module {folder.name} (old)", f"module {folder.name} (new)"
+    return list(difflib.unified_diff(old.splitlines(), text.splitlines(), *names, lineterm=""))
