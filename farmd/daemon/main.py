@@ -171,6 +171,7 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
     daemon.add(ClusterAdmission(coordinator, config, daemon.emit))
     daemon.add(ServerCertificate(config, daemon.emit))
     operations = Operations(config, daemon.launcher, nodes, daemon.heard, coordinator.between_changes, daemon.emit)
+    coordinator.refuse_during_operation = operations.refuse_change
     daemon.add(operations)
     daemon.add(ErrandRoutes(config, daemon.launcher, operations))
     daemon.add(PackageUpgrade(config.state_dir, operations, daemon.emit))
