@@ -18,7 +18,7 @@ from farmd.findings.finding import reworded
 from farmd.model.answers import ModuleData
 from farmd.model.rolling import ModuleRollOrder
 from farmd.model.runtime.callers import AccessRole
-from farmd.operations.module_condition import condition, start_failure
+from farmd.operations.module_condition import condition, jobs_module_of, start_failure
 from farmd.operations.progress import Progress, Steps, done, wait
 from farmd.operations.roll_leases import NodeGone
 from farmd.operations.rolling import Roll, RollPace
@@ -163,24 +163,39 @@ def _module_by_node(roll: Roll, module: str) -> dict[str, ModuleData]:
     return statuses
 
 
-def restart_on(roll: Roll, node: str, module: str, verb: str, within_s: float, *, is_result: bool = True) -> Steps[None]:
+def restart_on(
+    roll: Roll, node: str, module: str, verb: str, within_s: float, *, is_result: bool = True
+) -> Steps[None]:
     """Send the command `verb` to `module` on `node`, and wait until the module is ready.
 
     Raises FarmError if it fails to start, or is not ready within `within_s`. `is_result` yields its state as a result
     of the command, and not as mere progress.
     """
 
-    def read() -> ModuleData:
-        """Fetch the module's status from the node."""
-        return roll.leases.ask(node, lambda client: client.module(module)).data
-
     answer = roll.leases.ask(node, lambda client: client.order_module(module, verb))
-    data = read()
+    data = yield from _await_start(roll, node, module, within_s)
+    if (jobs := jobs_module_of(data)) and _status_on(roll, node, jobs)["wanted"]:
+        yield from _await_start(roll, node, jobs, within_s)
+    text = f"{node}: {condition(data)}"
+    yield Progress(verb, text, node, kind="result", answer=answer.raw) if is_result else Progress(verb, text, node)
+
+
+def _status_on(roll: Roll, node: str, module: str) -> ModuleData:
+    """Fetch the status of `module` from `node`."""
+    return roll.leases.ask(node, lambda client: client.module(module)).data
+
+
+def _await_start(roll: Roll, node: str, module: str, within_s: float) -> Steps[ModuleData]:
+    """Wait until the restarted `module` is ready on `node`, and return its status.
+
+    Raises FarmError if it fails to start, or is not ready within `within_s` after its stop.
+    """
+    data = _status_on(roll, node, module)
 
     def is_settled() -> bool:
         """Fetch the module's status, and return whether it is ready or has failed to start."""
         nonlocal data
-        data = read()
+        data = _status_on(roll, node, module)
         return data["readiness"] == "Ready" or bool(start_failure(data))
 
     place = f"module {module} on {node}"
@@ -198,5 +213,4 @@ def restart_on(roll: Roll, node: str, module: str, verb: str, within_s: float, *
         raise reworded(late, subject=place)
     if cause := start_failure(data):
         raise reworded(MODULE_DID_NOT_START.error(module=module, cause=cause), subject=place)
-    text = f"{node}: {condition(data)}"
-    yield Progress(verb, text, node, kind="result", answer=answer.raw) if is_result else Progress(verb, text, node)
+    return data
