@@ -450,6 +450,10 @@ class Client:
         body = {"command": command, "reboot": reboot}
         return self._call("PUT", f"/v1/patch/jobs/{quote(job, safe='')}", "Operation", body)
 
+    def end_patch_job(self, job: str) -> Answer[Operation]:
+        """Kill the command that `begin_patch_job` has started as `job`, if it still runs."""
+        return self._call("DELETE", f"/v1/patch/jobs/{quote(job, safe='')}", "Operation")
+
     def patch_job(self, job: str, offset: int = 0) -> Answer[PatchJobData]:
         """Return the state of the patch command `job` on this node, and its output from `offset` on."""
         return self._call("GET", f"/v1/patch/jobs/{quote(job, safe='')}?offset={offset}", "PatchJob")

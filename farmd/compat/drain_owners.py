@@ -1,38 +1,32 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds out who has drained a node beside release 43bfc5d9, whose drains have no owners."""
+"""Finds a person's drain in the events of release 43bfc5d9 and those before it, whose drains have no owners."""
 
 from __future__ import annotations
 
-import json
-from pathlib import Path
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any
 
-from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.client import Answer
+from farmd.model.answers import EventData
 
-_PAGE = 1000
+EVENTS_PAGE = 1000
 """The most events that a node sends in one answer."""
 
 
-def drains_of_stored_patch(state_dir: Path) -> dict[str, str]:
-    """Return the nodes that an unfinished patch of release 43bfc5d9 has drained, each with the patch's begin."""
-    try:
-        record = json.loads((state_dir / "patch" / "record.json").read_text())
-        return {str(node): str(record["begun_at"]) for node in record["drained"]}
-    except (OSError, ValueError, TypeError, LookupError):
-        return {}
+def shows_persons_drain(events: Iterable[EventData], member: str, since: str, owner: str) -> bool:
+    """Return whether `events` have a drain of `member` after the time `since`.
 
-
-async def has_person_drained(nodes: ClusterNodes, asked: str, member: str, since: str, owner: str) -> bool:
-    """Return whether the events of the node `asked` show a drain of `member` after the time `since`.
-
-    The drains of the operation `owner` do not count: it gives its name as their reason. Raises FarmError.
+    The drains of the operation `owner` do not count: it gives its name as their reason.
     """
+    drains = (event for event in events if event["type"] == "drain.requested" and event["at"] >= since)
+    return any(drain["data"].get("member") == member and drain["data"].get("reason") != owner for drain in drains)
+
+
+async def has_person_drained(get: Callable[[str], Awaitable[Answer[Any]]], member: str, since: str, owner: str) -> bool:
+    """Return whether a node's events have a drain as `shows_persons_drain` seeks it. `get` asks it for a path."""
     after = 0
-    while events := (await nodes.call(asked, "GET", f"/v1/events?after={after}&limit={_PAGE}")).data["events"]:
-        for event in events:
-            is_drain = event["type"] == "drain.requested" and event["data"].get("member") == member
-            if is_drain and event["at"] >= since and event["data"].get("reason") != owner:
-                return True
-        if len(events) < _PAGE:
-            break
+    while True:
+        events = (await get(f"/v1/events?after={after}&limit={EVENTS_PAGE}")).data["events"]
+        if (is_shown := shows_persons_drain(events, member, since, owner)) or len(events) < EVENTS_PAGE:
+            return is_shown
         after = events[-1]["id"]
-    return False

@@ -175,7 +175,7 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
     daemon.add(operations)
     daemon.add(ErrandRoutes(config, daemon.launcher, operations))
     daemon.add(PackageUpgrade(config.state_dir, operations, daemon.emit))
-    daemon.add(Patching(config, daemon.launcher, daemon.emit))
+    daemon.add(Patching(config, daemon.launcher, operations))
     daemon.add(RestoreRoutes(config.state_dir, daemon.launcher))
     daemon.add(Scheduler(config, nodes, lambda: daemon.guard.accounts, daemon.emit))
     waits = False

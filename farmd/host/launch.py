@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import signal
 import subprocess
 import sys
 from collections.abc import Awaitable, Callable, Sequence
@@ -147,9 +148,11 @@ class PlainProcesses:
         await self.start(LastingProcess(unit, module, tuple(words), output))
 
     async def end(self, program: LastingProcess) -> None:
-        """Kill the process of `program` with SIGKILL, and reap it."""
+        """Kill the process group of `program` with SIGKILL, and reap it."""
         if (process := self._running.get(program.unit)) is not None:
-            process.kill()
+            with contextlib.suppress(ProcessLookupError):
+                if process.poll() is None:
+                    os.killpg(process.pid, signal.SIGKILL)
             await reap(process.pid)
 
     async def is_shutting_down(self) -> bool:

@@ -55,6 +55,7 @@ _OF_ONE_CLUSTER = (
     "lowered.json",
     "departs",
     "patch",
+    "drain-owners.json",
 )
 """What in the state folder belongs to one cluster, and is deleted before this server enters another."""
 

@@ -42,9 +42,6 @@ def main(words: Sequence[str]) -> None:
         fcntl.flock(os.open(steps_file(given.log), os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o644), fcntl.LOCK_EX)
     kinds_by_code()  # An error needs the catalogue, and an upgrade or a patch may replace its files under this process.
     cluster = Clients(given.socket)
-    if given.operation == "patch":
-        _former_patch(cluster, Path(given.run), given.log)
-        return
     client = cluster.patient(_ANSWER_S).client()
     answer = retry(partial(client.operation, given.operation), 3 * _ANSWER_S, is_restarting, _POLL_S)
     record = from_json(OperationRecord, answer.data["record"])
@@ -60,20 +57,6 @@ def main(words: Sequence[str]) -> None:
     steps = conduct(load_kind(record.kind), record, cluster, store)
     _interrupt_when(cancel_file(given.log))
     run(steps, partial(_log_step, given.log))
-
-
-def _former_patch(cluster: Clients, folder: Path, log: Path) -> None:
-    """Run the patch whose record lies in `folder`."""
-    from farmd.base.envelope import error_data
-    from farmd.base.errors import FarmError
-    from farmd.operations.patch import patch
-
-    try:
-        run(patch(cluster, folder), partial(_log_step, log))
-    except FarmError as error:
-        _log_step(log, Progress("error", str(error), values=error_data(error), outcome="error", kind="remark"))
-    except KeyboardInterrupt:
-        _log_step(log, Progress("interrupted", "it was cancelled", outcome="error", kind="remark"))
 
 
 def _log_step(log: Path, progress: Progress) -> None:

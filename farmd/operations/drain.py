@@ -84,16 +84,23 @@ class DrainProgress:
 
 
 def drain_node(
-    cluster: Clients, node: str, *, force: bool, reason: str | None, waits: bool, timeout_s: float | None
+    cluster: Clients,
+    node: str,
+    *,
+    force: bool,
+    reason: str | None,
+    waits: bool,
+    timeout_s: float | None,
+    owner: str = "",
 ) -> Steps[None]:
     """Drain `node`. With `waits`, wait until it has no connections and other nodes serve its groups.
 
-    `force` overrides farmd's refusals, and skips the wait for the groups. `reason` is recorded with the drain. Raises
-    FarmError if the drain does not begin, is called off, or outlasts `timeout_s` (None: no limit).
+    `force` overrides farmd's refusals, and skips the wait for the groups. `reason` and `owner` are recorded with the
+    drain. Raises FarmError if the drain does not begin, is called off, or outlasts `timeout_s` (None: no limit).
     """
     client = cluster.client()
     groups = _served_groups(client, by=node) if waits and not force else set()
-    answer = client.drain(node, force=force, reason=reason)
+    answer = client.drain(node, force=force, reason=reason, owner=owner)
     yield from answered("drain", answer)
 
     def has_begun() -> bool:

@@ -11,6 +11,7 @@ from farmd.operations.runner import OperationKind
 
 KINDS = {
     "deploy": "farmd.operations.deploy",
+    "patch": "farmd.operations.patch",
     "remove": "farmd.operations.members",
     "restart": "farmd.operations.module_roll:RESTART",
     "roll": "farmd.operations.module_roll:ROLL",

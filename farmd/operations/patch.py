@@ -1,340 +1,375 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs a command on one node after the other, and reboots each, while the others have its work.
+"""Updates one node after the other, runs a command there, and reboots it, while the others have its work.
 
-A node's turn: a rolling operation moves its clients, and a drain moves its databases and outlasts the reboot. Each step
-is in the record before it is taken, so the operation goes on wherever it has ended.
+In a node's step, a rolling operation moves its clients, and a drain moves its databases and outlasts the reboot.
 """
 
 from __future__ import annotations
 
-import math
 import secrets
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
 from typing import TypeVar
 
 from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, PeerError, TimedOut
 from farmd.base.phrases import listed
 from farmd.base.terminal import printable
 from farmd.client import Client
-from farmd.diagnosis import ClusterDiagnosis, diagnose
+from farmd.compat.patching import is_former_drain, take_over_former_patch
+from farmd.diagnosis.sparing import replicas_behind, why_needed
 from farmd.findings.catalogue import patching
+from farmd.findings.catalogue.api import WITHIN_OUT_OF_RANGE
 from farmd.findings.catalogue.rolling import ROLL_BUSY, ROLL_PEER_TOO_OLD
-from farmd.findings.finding import reworded
-from farmd.model.answers import MemberData
+from farmd.findings.catalogue.sparing import NEEDED_FOR_QUORUM
+from farmd.findings.finding import Finding, reworded
+from farmd.install.system_update import REPORT_SCRIPT, UPDATE_SCRIPT, parse_report
+from farmd.model.answers import FarmStatus, MemberData
 from farmd.model.cluster.nodes import MemberState, Role
-from farmd.model.patching import PatchJobData, PatchRecord
+from farmd.model.patching import DRAIN_OWNER, PatchJobData, PatchOrder, PatchState
 from farmd.model.rolling import START_S
-from farmd.operations.clients import Clients
 from farmd.operations.drain import AWAY, drain_node
-from farmd.operations.patch_record import RECORD, read_record, write_record
 from farmd.operations.progress import Progress, Steps, done, retry, wait
-from farmd.operations.record import cancel_file
 from farmd.operations.roll_leases import NodeGone
 from farmd.operations.rolling import Roll, RollPace
+from farmd.operations.runner import OperationKind, Run
 
 T = TypeVar("T")
 
 _POLL_S = 0.5
 _ANSWER_S = 15.0
 _SETTLE_S = 10.0
-"""A fault of a moment does not stop a patch before a node's turn."""
+"""A fault of a moment does not refuse a patch."""
 _UNREACHED = (DaemonUnreachable, PeerError, TimedOut)
 _DRAINED = (MemberState.DRAINING, MemberState.DRAINED)
 
 
-def patch(cluster: Clients, folder: Path) -> Steps[None]:
-    """Run the remaining steps of the patch whose record is in `folder`, and save any failure in the record."""
-    if (record := read_record(folder)) is None:
-        raise patching.NO_PATCH.error()
-    record.failure = ""
-    write_record(folder, record)
-    try:
-        yield from _Patch(cluster.patient(_ANSWER_S), folder, record).run()
-    except KeyboardInterrupt:
-        record.failure = "it was cancelled"
-        raise
-    except FarmError as error:
-        record.failure = error.cause
-        left = "".join(
-            f" {node} stays drained until then, or until `farmctl undrain {node}`." for node in record.drained
-        )
-        step = f"{error.next_step.rstrip('.')}. Then run `farmctl patch --resume`.{left}"
-        raise reworded(error, next_step=step) from error
-    finally:
-        with suppress(FarmError):
-            write_record(folder, record)
-
-
 class _Patch:
-    """One run of a patch, which goes on from its record."""
+    """One run of a patch, which goes on from its saved state."""
 
-    def __init__(self, cluster: Clients, folder: Path, record: PatchRecord) -> None:
-        self._cluster = cluster
-        self._folder = folder
-        self._record = record
-        self._order = record.order
-        self._me = ""
+    def __init__(self, run: Run[PatchOrder, PatchState]) -> None:
+        self._run = run
+        self._cluster = run.cluster.patient(_ANSWER_S)
+        self._order, self._state = run.order, run.state
+        self._me = run.record.leader
+        self._within_s = run.order.healthy_within_seconds
 
-    def run(self) -> Steps[None]:
-        """Patch each remaining node, one at a time, and save the progress after each step."""
-        record = self._record
-        self._me = self._retry(self._cluster.client().status).node
-        if record.finished:
-            yield Progress("resumed", f"the patch goes on; {listed(record.finished)} had their turn")
-        self._replace_stopped_patches()
-        while node := record.node or self._next_node():
-            if not record.node:
-                if cancel_file(self._folder / RECORD).exists():
-                    raise KeyboardInterrupt
-                yield from self._refuse_unfit(node)
-                record.node = node
-                self._save()
-            try:
-                yield from self._patch_node(node)
-            except NodeGone:
-                raise patching.PATCH_UNHEALTHY.error(node=node, cause=f"{node} has dropped out") from None
-            record.finished.append(node)
-            record.node, record.job, record.old_boot, record.is_changed = "", "", "", False
-            self._save()
-        record.is_done = True
-        self._save()
-        yield done(f"all nodes are patched: {listed(record.finished)}", self._me)
+    def steps(self) -> Steps[None]:
+        """Patch each remaining node, one at a time. After a failure, say how to go on."""
+        state = self._state
+        if state.finished:
+            yield Progress("resumed", f"the patch goes on after {listed(state.finished)}")
+        try:
+            while node := state.node or self._next_node():
+                try:
+                    yield from self._patch_node(node)
+                except (FarmError, NodeGone) as error:
+                    if node not in self._run.members():
+                        yield Progress("skipped", f"{node} is no longer a member", node, kind="warning")
+                    elif isinstance(error, NodeGone):
+                        raise patching.PATCH_NODE_AWAY.error(node=node) from None
+                    else:
+                        raise
+                self._run.reconcile()
+        except FarmError as error:
+            if state == PatchState():
+                raise
+            step = f"{error.next_step.rstrip('.')}. Then run `farmctl patch --resume`, or give up with `--abort`"
+            left = f". Until then, the patch keeps {listed(state.drained)} drained" if state.drained else ""
+            raise reworded(error, next_step=step + left) from error
+        if nodes := state.need_reboot:
+            text = f"a reboot is due on {listed(nodes)}. Run `farmctl patch --reboot`"
+            yield Progress("reboot-due", text, values={"nodes": nodes}, kind="warning")
+        yield done(f"all nodes are patched: {listed(state.finished)}", self._me)
 
-    def _replace_stopped_patches(self) -> None:
-        """Take over the drained nodes of stopped patches that were begun on other nodes, and have those patches
-        forgotten.
-        """
-        for name in self._members().keys() - {self._me}:
-            with suppress(FarmError):  # `_refuse_unfit` says so if a node is away.
-                state = self._client(name).patch().data
-                if state["begun_at"] and not (state["is_done"] or state["is_running"]):
-                    self._record.drained = sorted({*self._record.drained, *state["drained"]})
-                    self._save()
-                    self._client(name).steer_patch("forget")
+    def undo(self) -> Steps[None]:
+        """End the command that still runs, and the drains of patches. Nothing that a command has done is undone."""
+        state, self._within_s = self._state, int(_ANSWER_S)
+        if state.node and state.job:
+            yield from self._end_job(state.node)
+        for node, member in self._run.members().items():
+            if member["state"] != MemberState.UP and member["role"] == Role.NODE:
+                was_drained = node in state.drained
+                if self._end_drain(node) and was_drained:
+                    yield Progress("undrain", f"{node}: gets its clients again as soon as its checks pass", node)
 
     def _next_node(self) -> str:
         """Return the next node to patch, or "" if none is left.
 
-        A primary comes after its standby, so that its database moves only once.
+        Drained nodes come first, and absent ones last. A primary follows its standby, so that its database moves once.
         """
-        statuses = self._diagnosis().statuses
+        status, others = self._statuses()
+        members = {member["name"]: member for member in status["members"]}
 
         def importance(node: str) -> tuple[int, ...]:
-            """Return the sort key of `node`: drained nodes come first, owners of modules and the local node last."""
-            modules = statuses[node].get("modules", ()) if node in statuses else ()
+            """Return the sort key that puts `node` later the harder it is to spare."""
+            own = status if node == self._me else others.get(node, "")
+            modules = () if isinstance(own, str) else own.get("modules", ())
             owned = sum(module["mode"] != "farm" and module["serving"] for module in modules)
-            return node not in self._record.drained, owned, node == self._me
+            return members[node]["state"] in AWAY, members[node]["state"] not in _DRAINED, owned, node == self._me
 
-        left = [name for name in self._members() if name not in self._record.finished]
-        return min(left, key=importance, default="")
+        return min((node for node in members if node not in self._state.finished), key=importance, default="")
 
-    def _refuse_unfit(self, node: str) -> Steps[None]:
-        """Raise Refused before patching `node`, unless the cluster is healthy and all remaining nodes can be patched.
-
-        They cannot if one is too old, runs another patch, or would have to reboot and cannot or is needed for quorum.
-        Health is not required if a patch has drained `node` already.
-        """
-        may_be_cure = node in self._record.drained  # An earlier patch may have broken it.
-        if not may_be_cure and (cause := (yield from self._why_unhealthy(_SETTLE_S))):
-            raise patching.PATCH_UNHEALTHY.error(node=node, cause=cause)
-        for name in (name for name in self._members() if name not in self._record.finished):
+    def _refuse_unfit(self) -> None:
+        """Raise Refused if a node that is present and not patched yet is too old, or cannot reboot as ordered."""
+        former_drains = dict(self._run.record.inherited.get("former_drains", {}) if not self._state.finished else {})
+        for node, member in self._run.members().items():
+            if node in self._state.finished or member["state"] in AWAY:
+                continue
             try:
-                state = self._retry(self._client(name).patch).data
+                last_patch = self._retry(self._client(node).patch).data
             except NotFound:
-                raise ROLL_PEER_TOO_OLD.error(nodes=[name], what="patch") from None
-            if state["is_running"] and name != self._me:
-                raise patching.PATCH_RUNS.error(node=name)
-            if self._order.reboot and not state["can_reboot"]:
-                raise patching.CANNOT_REBOOT.error(node=name)
-            if self._order.reboot and name in self._diagnosis().needed_voters:
-                raise patching.PATCH_COSTS_QUORUM.error(node=name)
+                raise ROLL_PEER_TOO_OLD.error(nodes=[node], what="patch") from None
+            if self._order.reboot and not last_patch["can_reboot"]:
+                raise patching.CANNOT_REBOOT.error(node=node)
+            former_drains |= take_over_former_patch(self._client(node), node, last_patch)
+        self._state.former_drains |= former_drains
 
-    # -- a node's turn ----------------------------------------------------------------------------------------------
+    # -- a node's step ----------------------------------------------------------------------------------------------
 
     def _patch_node(self, node: str) -> Steps[None]:
-        """Patch `node`: drain it, run the command, reboot it if asked to, wait until it is healthy, and undrain it."""
-        record = self._record
-        serves = self._members()[node]["role"] == Role.NODE
-        if not record.is_changed:
+        """Drain `node`, change and reboot it as ordered, wait until it is healthy, and end the patch's drain."""
+        state, order = self._state, self._order
+        if not state.node:
+            state.begin_node("", [])  # The last node may have been removed in the middle of its step.
+            self._run.stop_if_cancelled()
+            self._refuse_unfit()
+        if not state.old_boot and (order.reboot or not state.is_changed):
+            yield from self._await_spared(node)
+            if not state.node:
+                state.begin_node(node, self._served_by(node))
             with self._hold_roll() as roll:
-                if serves:
-                    yield from self._hand_over(roll, node)
-                if self._order.command:
-                    yield from self._run_command(node)
-                record.is_changed = True
-                self._save()
-                if serves and not self._order.reboot:
-                    yield from roll.recover(node)
-        if self._order.reboot:
+                yield from self._hand_over(roll, node)
+                yield from self._change(node)
+                if node in roll.leases.held and not order.reboot:
+                    yield from roll.recover(node, state.excused)
+        if order.reboot:
             yield from self._reboot(node)
-        if serves:
+        if order.update:
+            yield from self._report_update(node)
+        if self._member(node)["role"] == Role.NODE:
             with self._hold_roll() as roll:
                 if node not in roll.leases.held:
                     raise NodeGone
-                yield from roll.check(node)
-        yield from self._await_healthy(node)
-        if node in record.drained:
-            yield from self._await(node, "the end of its drain", lambda: self._undrain(node))
-            record.drained.remove(node)
-            self._save()
-            yield from self._await_healthy(node)
-        is_drained = self._members()[node]["state"] in _DRAINED
-        state = "stays drained, as it was" if is_drained else "has its clients again" if serves else "votes again"
-        yield Progress("patched", f"{node}: is healthy, and {state}", node)
+                yield from roll.check(node, excused=state.excused)
+            yield from self._await_in_sync(node)
+            if self._end_drain(node):
+                yield from self._await(node, "its clients' return", lambda: self._why_not_serving(node))
+        member = self._member(node)
+        outcome = "has its clients again" if member["role"] == Role.NODE else "votes again"
+        outcome = "stays drained, as somebody else has drained it" if member["state"] in _DRAINED else outcome
+        state.finished.append(node)
+        state.node = ""
+        self._run.save()
+        yield Progress("patched", f"{node}: is healthy, and {outcome}", node)
+
+    def _await_spared(self, node: str) -> Steps[None]:
+        """Wait until the cluster can spare `node`. Raises Refused if it cannot, and NodeGone if the node is away.
+
+        A patch that is under way waits longer, because the last node's step may still have its effects.
+        """
+        reason: Finding | None = None
+
+        def is_spared() -> bool:
+            """Return whether the node is present and not needed, and remember why it is needed."""
+            nonlocal reason
+            reason = why_needed(*self._statuses(), node, goes_down=self._order.reboot)
+            return reason is None and self._member(node)["state"] not in AWAY
+
+        within_s = self._within_s if self._state.finished else _SETTLE_S
+        what, why = f"the cluster to spare {node}", lambda: f": {reason.text if reason else 'it is away'}"
+        if not (yield from wait(is_spared, within_s, what=what, why=why, every_s=_POLL_S, ignores=())):
+            raise _refusal(node, reason) if reason else NodeGone
 
     @contextmanager
     def _hold_roll(self) -> Iterator[Roll]:
-        """Yield a rolling operation that holds all nodes' leases, waiting while another operation has them.
-
-        A deployment may have begun while a node rebooted.
-        """
-        pace = RollPace(min(START_S, self._order.healthy_within_seconds), self._order.within_seconds)
+        """Yield a rolling operation that holds all nodes' leases, waiting while those of an earlier run linger."""
+        pace = RollPace(min(START_S, self._within_s), self._order.within_seconds)
         with ExitStack() as held:
             roll = retry(
                 lambda: held.enter_context(Roll(self._cluster, "patch", pace, whole_node=True)),
-                self._order.healthy_within_seconds,
+                self._within_s,
                 ROLL_BUSY.matches,
                 _POLL_S,
             )
-            roll.turn = f"node {len(self._record.finished) + 1} of {len(self._members())}"
+            roll.turn = f"node {len(self._state.finished) + 1} of {len(self._run.members())}"
             yield roll
 
     def _hand_over(self, roll: Roll, node: str) -> Steps[None]:
         """Move the clients and modules of `node` to other nodes, by a drain that outlasts its reboot.
 
-        The drain is saved in the patch's record, unless the node was drained before. Raises NodeGone if `roll` has no
-        lease on the node, and FarmError if its work does not move in time.
+        Raises NodeGone if `roll` has no lease on the node, and FarmError if its work does not move in time.
         """
+        state, member = self._state, self._member(node)
+        if member["role"] != Role.NODE:
+            return
         if node not in roll.leases.held:
             raise NodeGone
-        is_drained = self._members()[node]["state"] in _DRAINED
+        is_drained = member["state"] in _DRAINED
+        if not (is_drained or state.has_begun):  # On a drained node, an earlier patch may have broken the checks.
+            modules = roll.leases.held[node]["modules"]
+            checks = roll.leases.ask(node, lambda client: client.run_checks(modules=modules)).data["checks"]
+            state.failing = [[check["module"], check["check"]] for check in checks if not check["passes"]]
         yield from roll.take_out(node)
-        if not is_drained and node not in self._record.drained:
-            self._record.drained.append(node)
-            self._save()
-        within_s = self._order.healthy_within_seconds
-        try:
-            for step in drain_node(self._cluster, node, force=False, reason="patch", waits=True, timeout_s=within_s):
-                if step.step in ("move", "cut"):
-                    yield replace(step, text=f"{node}: {step.text}", kind="progress")
-        except FarmError:
-            with suppress(FarmError):
-                if self._members()[node]["state"] == MemberState.UP:  # The drain was refused.
-                    self._record.drained.remove(node)
-            raise
-        yield from self._await(node, "handing its work over", lambda: not self._served_by(node))
-        if not is_drained:  # A former primary is not in sync at once. A node that was drained may be broken.
-            yield from self._await_healthy(node)
+        self._run.save()
+        drain = partial(drain_node, force=False, reason=DRAIN_OWNER, waits=True, owner=DRAIN_OWNER)
+        for step in drain(self._cluster, node, timeout_s=self._within_s):
+            if not is_drained and node not in state.drained:
+                state.drained.append(node)
+            if step.step in ("move", "cut", "timers"):
+                yield replace(step, text=f"{node}: {step.text}", kind="progress", within_s=self._within_s)
+        yield from self._await(node, "handing its work over", lambda: listed(self._served_by(node)))
+        if not is_drained:  # A former primary is not in sync at once.
+            yield from self._await_in_sync(node)
 
-    def _run_command(self, node: str) -> Steps[None]:
-        """Run the patch's command on `node`, and yield its output. Raises FarmError unless it exits with 0."""
-        record, client = self._record, self._client(node)
-        record.job = record.job or secrets.token_hex(8)
-        self._save()
-        yield Progress("command", f"{node}: runs the command", node)
-        self._retry(lambda: client.begin_patch_job(record.job, command=self._order.command))
+    def _change(self, node: str) -> Steps[None]:
+        """Update the packages of `node` and run the command there, as ordered, unless that is done."""
+        state, order = self._state, self._order
+        if order.update and not (state.is_updated or state.is_changed):
+            yield from self._run_job(node, UPDATE_SCRIPT, "updates its packages")
+            state.is_updated = True
+        if order.command and not state.is_changed:
+            yield from self._run_job(node, order.command, "runs the command")
+        state.is_changed = True
+        self._run.save()
+
+    def _run_job(self, node: str, script: str, doing: str = "") -> Steps[list[str]]:
+        """Run the shell `script` on `node`. Raises FarmError unless it exits with 0 in the order's time.
+
+        With `doing`, which says what the node does, its output is yielded. Otherwise the output's lines are returned.
+        """
+        state, client, limit_s = self._state, self._client(node), self._order.command_within_seconds
+        state.job, state.has_begun = state.job or secrets.token_hex(8), True
+        self._run.save()
+        if doing:
+            yield Progress("command", f"{node}: {doing}", node, within_s=min(self._within_s, limit_s))
+        self._retry(lambda: client.begin_patch_job(state.job, command=script))
         job = PatchJobData(is_running=True, status=None, lines=[], offset=0)
+        lines: list[str] = []
 
         def has_ended() -> Steps[bool]:
-            """Yield the command's new lines of output, and return whether it has ended."""
+            """Fetch the next lines of the job's output, and return whether it has ended and all are read."""
             nonlocal job
-            while True:
-                offset = job["offset"]
-                job = self._retry(partial(client.patch_job, record.job, offset)).data
-                for line in job["lines"]:
-                    yield Progress("output", f"{node}:   {printable(line)}", node)
-                if job["offset"] == offset:
-                    return not job["is_running"]
+            offset = job["offset"]
+            job = self._retry(partial(client.patch_job, state.job, offset)).data
+            for line in map(printable, job["lines"]):
+                if doing:
+                    yield Progress("output", f"{node}:   {line}", node)
+                else:
+                    lines.append(line)
+            return job["offset"] == offset and not job["is_running"]
 
-        yield from wait(has_ended, math.inf, every_s=_POLL_S, ignores=())
-        record.job = ""
+        if not (yield from wait(has_ended, limit_s, every_s=_POLL_S, ignores=())) and job["is_running"]:
+            yield from self._end_job(node)
+            raise patching.PATCH_COMMAND_TIMED_OUT.error(node=node, within_s=limit_s)
+        state.job = ""
         if job["status"] != 0:
             kind = patching.PATCH_COMMAND_CUT_OFF if job["status"] is None else patching.PATCH_COMMAND_FAILED
             raise kind.error(node=node, status=job["status"])
+        return lines
+
+    def _end_job(self, node: str) -> Steps[None]:
+        """End the patch's job on `node` with all its processes, or warn that it may still run."""
+        try:
+            self._client(node).end_patch_job(self._state.job)
+            self._state.job = ""
+        except FarmError as error:
+            text = f"the command may still run on {node}: {error.cause}. `systemctl stop farm-patch-job` ends it there"
+            yield Progress("command", text, node, kind="warning")
 
     def _reboot(self, node: str) -> Steps[None]:
-        """Reboot `node` unless the patch's record shows that it has rebooted already, and wait until it is back.
+        """Reboot `node` unless it has rebooted already, and wait until it is back.
 
-        Raises FarmError instead if the node is needed for quorum, or still serves clients.
+        Raises FarmError instead if the cluster can no longer spare the node, as another has failed during the command.
         """
-        record, client = self._record, self._client(node)
+        state, client = self._state, self._client(node)
         boot = self._retry(client.patch).data["boot"]
-        if record.old_boot in ("", boot):
-            # Another node may have failed while the command ran.
-            if node in self._diagnosis().needed_voters:
-                raise patching.PATCH_COSTS_QUORUM.error(node=node)
+        if state.old_boot in ("", boot):
+            state.old_boot = ""
             if groups := self._served_by(node):
                 raise patching.PATCH_NODE_SERVES.error(node=node, groups=groups)
-            record.old_boot = boot
-            self._save()
-            later = ". The patch goes on by itself: see `farmctl patch --resume`" if node == self._me else ""
-            yield Progress("reboot", f"{node}: reboots{later}", node)
+            if reason := why_needed(*self._statuses(), node, goes_down=True):
+                raise _refusal(node, reason)
+            state.old_boot, state.has_begun = boot, True
+            self._run.save()
+            later = ". The patch goes on by itself: see `farmctl patch --attach`" if node == self._me else ""
+            yield Progress("reboot", f"{node}: reboots{later}", node, within_s=self._within_s)
             with suppress(*_UNREACHED):  # The shutdown may cut the answer off.
                 client.begin_patch_job(secrets.token_hex(8), reboot=True)
 
-        def is_back() -> bool:
-            """Return whether the node is in the cluster again, with a new boot id."""
-            return self._members()[node]["state"] not in AWAY and client.patch().data["boot"] != record.old_boot
+        def why_not_back() -> str:
+            """Return "" if the node is in the cluster again with a new boot id, or else what it does."""
+            if self._member(node)["state"] in AWAY:
+                return "it is away"
+            return "it has not gone down" if client.patch().data["boot"] == state.old_boot else ""
 
-        yield from self._await(node, "its reboot", is_back)
+        yield from self._await(node, "its reboot", why_not_back)
 
-    def _undrain(self, node: str) -> bool:
-        """Return True if `node` is up; otherwise ask farmd to undrain it, and return False."""
-        if self._members()[node]["state"] == MemberState.UP:
-            return True
-        self._cluster.client().ready(node)
-        return False
+    def _report_update(self, node: str) -> Steps[None]:
+        """Yield the configuration files that wait for a merge on `node`, and note whether it needs a reboot."""
+        report = parse_report((yield from self._run_job(node, REPORT_SCRIPT)))
+        if files := report.unmerged_files:
+            text = f"{node} has kept edited files. Compare them with {listed(files)}"
+            yield Progress("unmerged", text, node, {"files": files}, kind="warning")
+        if report.needs_reboot is None and not self._order.reboot:
+            text = f"{node} cannot tell whether it needs a reboot. Install dnf-plugins-core there"
+            yield Progress("reboot-due", text, node, kind="warning")
+        if report.needs_reboot and not self._order.reboot and node not in self._state.need_reboot:
+            self._state.need_reboot.append(node)
+
+    def _end_drain(self, node: str) -> bool:
+        """End the drain of `node` if it is a patch's, and return whether the node is not drained now."""
+        state, client = self._state, self._cluster.client()
+        since = state.former_drains.get(node)
+        is_former = since is not None and is_former_drain(map(self._client, self._run.members()), node, since)
+        is_ended = self._retry(lambda: client.ready(node, owner="" if is_former else DRAIN_OWNER)).data["accepted"]
+        state.former_drains.pop(node, None)
+        state.drained = [drained for drained in state.drained if drained != node]
+        return is_ended
 
     # -- waiting and asking -----------------------------------------------------------------------------------------
 
-    def _await(self, node: str, what: str, holds: Callable[[], bool]) -> Steps[None]:
-        """Wait until `holds` returns True. On a timeout, raise an error that `node` is late with `what`."""
-        within_s = self._order.healthy_within_seconds
-        if not (yield from wait(holds, within_s, what=f"{node}: {what}", every_s=_POLL_S)):
-            raise patching.PATCH_NODE_LATE.error(node=node, within_s=within_s, what=what, cause="")
-
-    def _await_healthy(self, node: str) -> Steps[None]:
-        """Wait until the cluster is healthy. On a timeout, raise an error that names `node` as late."""
-        within_s = self._order.healthy_within_seconds
-        if cause := (yield from self._why_unhealthy(within_s)):
-            raise patching.PATCH_NODE_LATE.error(node=node, within_s=within_s, what="a healthy cluster", cause=cause)
-
-    def _why_unhealthy(self, within_s: float) -> Steps[str]:
-        """Wait up to `within_s` until all nodes are present and healthy, and all mirrors are in sync.
-
-        Return "" then, or else what is still wrong.
-        """
+    def _await(self, node: str, what: str, why_not: Callable[[], str]) -> Steps[None]:
+        """Wait until `why_not` returns "". On a timeout, raise an error that `node` is late with `what`."""
         cause = "farmd does not answer"
 
-        def is_healthy() -> bool:
-            """Return whether the cluster is healthy with all nodes present, and remember the cause if it is not."""
+        def holds() -> bool:
+            """Return whether nothing is left to wait for, and remember the cause if there is."""
             nonlocal cause
-            away = [
-                f"{name} is {member['state']}" for name, member in self._members().items() if member["state"] in AWAY
-            ]
-            cause = self._diagnosis().summary or ", ".join(away)
-            return not cause
+            return not (cause := why_not())
 
-        yield from wait(is_healthy, within_s, what="a healthy cluster", why=lambda: f": {cause}", every_s=_POLL_S)
-        return cause
+        subject = f"{node}: {what}"
+        if not (yield from wait(holds, self._within_s, what=subject, why=lambda: f": {cause}", every_s=_POLL_S)):
+            raise patching.PATCH_NODE_LATE.error(node=node, within_s=self._within_s, what=what, cause=cause)
 
-    def _diagnosis(self) -> ClusterDiagnosis:
-        """Fetch all nodes' statuses, and return the cluster's diagnosis."""
+    def _await_in_sync(self, node: str) -> Steps[None]:
+        """Wait until the replicas on `node` have caught up with their primaries."""
+        yield from self._await(node, "the resync", lambda: listed(replicas_behind(*self._statuses(), node)))
+
+    def _why_not_serving(self, node: str) -> str:
+        """Return what keeps the undrained `node` from the groups that it served before its step; "" if nothing does."""
+        if (member := self._member(node))["state"] in AWAY:
+            return "it is away"
+        shares = (share for share in member["groups"] if share["group"] in self._state.groups)
+        hindered = [share["group"] for share in shares if "hindrance" in share and not share["effective_weight"]]
+        return f"it cannot serve {listed(hindered)}" if hindered else ""
+
+    def _statuses(self) -> tuple[FarmStatus, dict[str, FarmStatus | str]]:
+        """Fetch this node's status, and those of the others."""
         client = self._cluster.client()
         status = self._retry(client.status).data
-        return diagnose(status, client.other_statuses(status, _ANSWER_S))
+        return status, client.other_statuses(status, _ANSWER_S)
 
-    def _members(self) -> dict[str, MemberData]:
-        """Fetch the status of each member of the cluster, by name."""
-        return {member["name"]: member for member in self._retry(self._cluster.client().status).data["members"]}
+    def _member(self, node: str) -> MemberData:
+        """Fetch the status of the member `node`. Raises NodeGone if it has been removed."""
+        if (member := self._run.members().get(node)) is None:
+            raise NodeGone
+        return member
 
     def _served_by(self, node: str) -> list[str]:
         """Return the names of the groups in which `node` owns buckets."""
-        return [share["group"] for share in self._members()[node]["groups"] if share["buckets"]]
+        return [share["group"] for share in self._member(node)["groups"] if share["buckets"]]
 
     def _client(self, node: str) -> Client:
         """Return an API client for `node`, which may be the local node."""
@@ -342,8 +377,32 @@ class _Patch:
 
     def _retry(self, call: Callable[[], T]) -> T:
         """Return the result of `call`, retrying while farmd is unreachable: the patch's command may restart farmd."""
-        return retry(call, self._order.healthy_within_seconds, lambda error: isinstance(error, _UNREACHED), _POLL_S)
+        return retry(call, self._within_s, lambda error: isinstance(error, _UNREACHED), _POLL_S)
 
-    def _save(self) -> None:
-        """Write the patch's record to disk."""
-        write_record(self._folder, self._record)
+
+def _refusal(node: str, reason: Finding) -> FarmError:
+    """Return the error of a patch for which the cluster cannot spare `node`, because of `reason`."""
+    if NEEDED_FOR_QUORUM.matches(reason) and reason.values.get("away") == []:
+        return patching.PATCH_COSTS_QUORUM.error(node=node)
+    return reworded(patching.PATCH_UNHEALTHY.error(node=node, cause=reason.text), next_step=reason.remedy)
+
+
+def _check_order(order: PatchOrder) -> None:
+    """Raise BadRequest if `order` asks for nothing, or has a time below zero."""
+    if not (order.command.strip() or order.update or order.reboot):
+        raise patching.PATCH_USAGE.error()
+    if (least_s := min(order.within_seconds, order.healthy_within_seconds, order.command_within_seconds)) < 0:
+        raise WITHIN_OUT_OF_RANGE.error(within_s=least_s)
+
+
+KIND = OperationKind(
+    order=PatchOrder,
+    state=PatchState,
+    steps=lambda run: _Patch(run).steps(),
+    what=lambda _: "patch",
+    command="patch",
+    check=_check_order,
+    undo=lambda run: _Patch(run).undo(),
+    is_gentle=True,
+    node_fields=("finished", "drained", "node", "need_reboot", "former_drains"),
+)

@@ -101,6 +101,3 @@ def text_in(file: Path) -> str:
         return file.read_text(encoding="utf-8", errors="replace")
     except OSError:
         return ""
-
-
-OperationRecord = OperationLog

@@ -1,21 +1,25 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl patch`: a command and a reboot on all nodes, one after the other, under traffic."""
+"""`farmctl patch`: an update, a command and a reboot on all nodes, one after the other, under traffic."""
 
 from __future__ import annotations
 
 import shlex
-from dataclasses import asdict
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
-from farmd.cli.options import WithinOption
+from farmd.cli.operation import AbortOption, AttachOption, ResumeOption, steered
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue import kinds_by_code
 from farmd.findings.catalogue.patching import PATCH_USAGE
-from farmd.model.patching import HEALTHY_S, PatchOrder
+from farmd.model.patching import COMMAND_S, HEALTHY_S, PatchOrder
 from farmd.model.rolling import DRAIN_S
-from farmd.operations.patch_follower import follow_patch, resume_patch
+from farmd.operations import follower
+
+
+def _seconds_option(name: str, default_s: int, text: str, least_s: int = 1) -> Any:
+    """Return an option for a time that is None unless given, so that a resumed patch keeps its own."""
+    return typer.Option(name, metavar="SECONDS", min=least_s, help=f"{text} (default: {default_s})")
 
 
 @verb()
@@ -25,33 +29,45 @@ def patch(
         list[str] | None,
         typer.Argument(metavar="[-- COMMAND...]", help="Runs as root on each node. A single word is a line for sh"),
     ] = None,
-    reboot: Annotated[bool, typer.Option("--reboot", help="Reboot each node after the command")] = False,
-    resume: Annotated[
-        bool, typer.Option("--resume", help="Follow the last patch, and go on if it has stopped")
-    ] = False,
-    within: WithinOption = DRAIN_S,
+    update: Annotated[bool, typer.Option("--update", help="First update each node's packages, by apt or dnf")] = False,
+    reboot: Annotated[bool, typer.Option("--reboot", help="Reboot each node afterwards")] = False,
+    within: Annotated[
+        int | None, _seconds_option("--within", DRAIN_S, "How long a node's requests get to end", least_s=0)
+    ] = None,
     healthy_within: Annotated[
-        int,
-        typer.Option(
-            "--healthy-within", metavar="SECONDS", min=1, help="How long a node gets to boot, and to become healthy"
-        ),
-    ] = HEALTHY_S,
+        int | None,
+        _seconds_option("--healthy-within", HEALTHY_S, "How long a node gets to boot, and to become healthy"),
+    ] = None,
+    command_within: Annotated[
+        int | None, _seconds_option("--command-within", COMMAND_S, "An update or command that runs longer is killed")
+    ] = None,
+    attach: AttachOption = False,
+    resume: ResumeOption = False,
+    abort: AbortOption = False,
 ) -> None:
-    """Run a command on one node after the other, and reboot each.
+    """Update one node after the other, run a command there, or reboot it.
 
-    Each node hands its clients and databases over first. It gets its clients back when it is healthy and all replicas
+    --update installs all updates but farmd's own, also new kernels, and asks nothing. It keeps edited configuration
+    files, lists their new versions, and says which nodes need a reboot.
+
+    Each node hands its clients and databases over first. It gets its clients back when it is healthy and its replicas
     are in sync. A primary comes after its standby, so a database moves once.
 
-    The first failure stops the patch, and leaves that node drained. The patch goes on if farmctl is killed, and after
-    the reboot of this node. Ctrl-C stops it before the next node.
+    The first failure stops the patch, and leaves that node drained. --resume goes on, with any new limits of time.
+    The patch outlasts farmctl, and the reboot of this node. Ctrl-C stops it before the next node. --abort kills the
+    command at once, and ends the patch's drain.
     """
-    if resume == bool(command or reboot):
+    has_order = bool(command or update or reboot)
+    if has_order == (attach or resume or abort):
         raise PATCH_USAGE.error()
     kinds_by_code()  # An error needs the catalogue, and the command may replace its files under this process.
-    if resume:
-        session.follow(resume_patch(session))
-        return
-    words = command or []
-    order = PatchOrder(words[0] if len(words) == 1 else shlex.join(words), reboot, within, healthy_within)
-    session.patient(20).client().begin_patch(**asdict(order))
-    session.follow(follow_patch(session))
+    given = {
+        "within_seconds": within,
+        "healthy_within_seconds": healthy_within,
+        "command_within_seconds": command_within,
+    }
+    limits = {name: seconds for name, seconds in given.items() if seconds is not None}
+    if not steered(session, "patch", attach, resume, abort, changes=limits):
+        words = command or []
+        order = PatchOrder(words[0] if len(words) == 1 else shlex.join(words), reboot, update=update, **limits)
+        session.follow(follower.start(session, "patch", order))

@@ -167,6 +167,13 @@ class Operations(Controller):
             following = book.next_run(record, self._me, time.time(), order=order, request=request)
             return await self._start(replace(following, cut_offs=int(is_undone)))
 
+    async def forget(self, name: str) -> None:
+        """Give up the operation with the ident or kind `name` without undoing anything. Raises Refused if it runs."""
+        if (record := self._find(name)).is_running:
+            raise book.error_about(record, runner.OPERATION_RUNS)
+        if record.is_open:
+            await self._spread(await self._keep(book.ended(replace(record, state={}), record.failure, time.time())))
+
     async def progress(self, name: str, run: int = 0, after: int = 0) -> OperationProgress:
         """Return the record of the operation with the ident or kind `name`, and on its leader the logged steps.
 
@@ -174,7 +181,7 @@ class Operations(Controller):
         """
         until_s = time.monotonic() + _WAIT_S
         while (record := self._find(name)).leader == self._me:
-            log = await asyncio.to_thread(OperationLog.read, self._log(record))
+            log = await asyncio.to_thread(OperationLog.read, self.log_of(record))
             if (
                 (steps := log.steps[after if run == record.run else 0 :])
                 or time.monotonic() > until_s
@@ -271,7 +278,7 @@ class Operations(Controller):
         known, newest = self.book.find(record.ident), self.book.merge(record)
         if known is not None and known.is_running and known.leader == self._me and newest.run > known.run:
             with suppress(OSError):
-                await asyncio.to_thread(cancel_file(self._log(known)).touch)
+                await asyncio.to_thread(cancel_file(self.log_of(known)).touch)
         await self._store()
         return newest
 
@@ -318,7 +325,7 @@ class Operations(Controller):
 
         Nothing starts before the step's deadline unless this node `has_majority`: another may have taken over.
         """
-        end = (await asyncio.to_thread(OperationLog.read, self._log(self._find(ident)))).end
+        end = (await asyncio.to_thread(OperationLog.read, self.log_of(self._find(ident)))).end
         if not (record := self._find(ident)).is_running:  # It has just ended.
             return
         following = book.after_cut_off(record, time.time(), goes_on=load_kind(record.kind).goes_on)
@@ -340,21 +347,21 @@ class Operations(Controller):
         await self._store()
         if verb == "abort" or not load_kind(record.kind).is_gentle:
             with writing(self._folder, "Make room there"):
-                await asyncio.to_thread(cancel_file(self._log(record)).touch)
+                await asyncio.to_thread(cancel_file(self.log_of(record)).touch)
         return record
 
     async def _is_running(self, record: OperationRecord) -> bool:
         """Return whether a process on this node runs the operation `record`."""
-        return await asyncio.to_thread(is_operation_running, self._log(record)) or await self._launcher.runs(_PROCESS)
+        return await asyncio.to_thread(is_operation_running, self.log_of(record)) or await self._launcher.runs(_PROCESS)
 
-    def _log(self, record: OperationRecord) -> Path:
+    def log_of(self, record: OperationRecord) -> Path:
         """Return the output file of the run of `record`. Run 0 is a deployment by an earlier release."""
         former = self._config.state_dir / "deployments" / f"{record.ident}.txt"
         return self._folder / f"{record.ident}-{record.run}.txt" if record.run else former
 
     def _create_log(self, record: OperationRecord) -> Path:
         """Create and return the output file of the run of `record`, and delete those of forgotten operations."""
-        log = self._log(record)
+        log = self.log_of(record)
         with writing(self._folder, "Make room there"):
             for file in self._folder.glob("[0-9]*-*.*"):
                 if self.book.find(file.name.partition("-")[0]) is None:

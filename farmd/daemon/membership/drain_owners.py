@@ -11,12 +11,13 @@ import asyncio
 import time
 from collections.abc import Collection
 from dataclasses import dataclass
+from functools import partial
 from typing import TypedDict
 from urllib.parse import quote
 
 from farmd.base.clock import utc_text
 from farmd.base.errors import FarmError, NotFound
-from farmd.compat.drain_owners import drains_of_stored_patch, has_person_drained
+from farmd.compat.drain_owners import has_person_drained
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
@@ -26,7 +27,6 @@ from farmd.daemon.runtime.state_file import StateFile
 from farmd.findings.catalogue.api import NO_SUCH_FARM_MEMBER
 from farmd.model.answers import Operation
 from farmd.model.cluster.nodes import NodeId
-from farmd.model.patching import DRAIN_OWNER
 from farmd.model.runtime.callers import AccessRole
 from farmd.model.runtime.events import EventType
 
@@ -44,8 +44,6 @@ class DrainNote:
 
     owner: str
     since: str
-    is_inherited: bool = False
-    """The note comes from the record of a patch that release 43bfc5d9 has left unfinished."""
 
 
 class DrainOwnerData(TypedDict):
@@ -53,7 +51,6 @@ class DrainOwnerData(TypedDict):
 
     owner: str
     since: str
-    is_inherited: bool
 
 
 class DrainOwners(Controller):
@@ -73,9 +70,6 @@ class DrainOwners(Controller):
         self._notes = dict(self._file.read())
         self._noted_s: dict[str, float] = {}
         """When each note was written whose drain has not been in a view yet."""
-        if not self._file.path.exists() and (inherited := drains_of_stored_patch(config.state_dir)):
-            self._notes = {node: DrainNote(DRAIN_OWNER, since, is_inherited=True) for node, since in inherited.items()}
-            self._file.try_write(self._notes)
 
     async def step(self) -> StepResult:
         """Delete the notes of the nodes that are no longer drained."""
@@ -126,10 +120,8 @@ class DrainOwners(Controller):
                 notes.append(answer.data)
         if not notes or any(note["owner"] != owner for note in notes):
             return False
-        if any(note["is_inherited"] for note in notes):
-            older = [node.name for node in self._config.members if node.id in present]
         since = min(note["since"] for note in notes)
-        asked = (has_person_drained(self._nodes, node, member, since, owner) for node in older)
+        asked = (has_person_drained(partial(self._nodes.call, node, "GET"), member, since, owner) for node in older)
         return not any(await asyncio.gather(*asked))
 
     def _write_note(self, member: str, owner: str) -> None:
@@ -142,7 +134,7 @@ class DrainOwners(Controller):
     async def _show(self, member: str) -> DrainOwnerData:
         """Return this node's note on the owner of a node's drain."""
         note = self._notes.get(member, DrainNote(PERSON, ""))
-        return DrainOwnerData(owner=note.owner, since=note.since, is_inherited=note.is_inherited)
+        return DrainOwnerData(owner=note.owner, since=note.since)
 
     async def _put(self, member: str, *, owner: str) -> Operation:
         """Note the owner of a node's drain, which another node has been asked for."""

@@ -28,8 +28,9 @@ _RETIRED = (
         "its mirror still runs the code of an earlier release",
         "Run `farmctl upgrade`, or reboot one node at a time. Then run `farmctl module change {module}`",
     ),
+    refusal("patch-node-silent", "patch", "{nodes} may have begun one, and cannot be asked", "See `farmctl status`"),
 )
-"""Only nodes up to release 8c51dd8b raise these. `farmctl help` still explains their codes."""
+"""Only nodes up to release 43bfc5d9 raise these. `farmctl help` still explains their codes."""
 
 
 @cache

@@ -7,21 +7,21 @@ from farmd.findings.finding import refusal, warning
 PATCH_UNDER_WAY = warning(
     "patch-under-way",
     "a patch by {by} is under way{turn:?, at }{turn}",
-    "Wait. `farmctl patch --resume` shows its progress",
+    "Wait. `farmctl patch --attach` shows its progress",
     runbook="reboot",
 )
 PATCH_STOPPED = warning(
     "patch-stopped",
     "the patch by {by} has stopped{turn:? at }{turn}: {cause}",
-    "Fix the cause, and run `farmctl patch --resume`",
+    "Fix the cause, and run `farmctl patch --resume`. `farmctl patch --abort` gives it up",
     runbook="reboot",
     logged_as="patch.stopped",
 )
 PATCH_USAGE = refusal(
     "patch-usage",
     "patch",
-    "it takes a command, --reboot or both; or else only --resume",
-    "Write one such as `farmctl patch --reboot -- apt-get -y upgrade`",
+    "it takes --update, a command or --reboot; or else one of --attach, --resume and --abort",
+    "Write one such as `farmctl patch --update --reboot`",
     raises=BadRequest,
 )
 NO_PATCH = refusal("no-patch", "patch", "no node has begun one", PATCH_USAGE.remedy, raises=NotFound)
@@ -29,15 +29,19 @@ NO_SUCH_PATCH_JOB = refusal(
     "no-such-patch-job", "job {job}", "{me} has no such command", "Run `farmctl patch --resume`", raises=NotFound
 )
 PATCH_RUNS = refusal(
-    "patch-runs", "patch", "one is under way on {node}", "Follow it with `farmctl patch --resume`, and wait for its end"
+    "patch-runs",
+    "patch",
+    "one is under way on {node}",
+    "Follow it with `farmctl patch --attach`, or end it with `--abort`",
 )
 PATCH_UNHEALTHY = refusal(
     "patch-unhealthy",
     "patch",
-    "the cluster is not healthy, so it could not spare {node}: {cause}",
+    "the cluster cannot spare {node}: {cause}",
     "See `farmctl status`",
     runbook="reboot",
 )
+PATCH_NODE_AWAY = PATCH_UNHEALTHY.variant(text="{node} is away", remedy="Bring it back, or remove it")
 PATCH_COSTS_QUORUM = refusal(
     "patch-costs-quorum",
     "reboot of {node}",
@@ -66,6 +70,14 @@ PATCH_COMMAND_FAILED = refusal(
 PATCH_COMMAND_CUT_OFF = PATCH_COMMAND_FAILED.variant(
     text="the command was cut off, as by a power cut", remedy="See what it has left half done"
 )
+PATCH_COMMAND_TIMED_OUT = refusal(
+    "patch-command-timed-out",
+    "node {node}",
+    "the command has not ended within {within_s:g} s",
+    "See what it has left half done. `--command-within` gives it longer",
+    raises=TimedOut,
+    runbook="reboot",
+)
 PATCH_NODE_LATE = refusal(
     "patch-node-late",
     "node {node}",
@@ -73,13 +85,6 @@ PATCH_NODE_LATE = refusal(
     "See `farmctl status`",
     raises=TimedOut,
     runbook="reboot",
-)
-PATCH_NODE_SILENT = refusal(
-    "patch-node-silent",
-    "patch",
-    "{nodes} may have begun one, and cannot be asked",
-    "See `farmctl status`",
-    raises=TimedOut,
 )
 PATCH_DIED = refusal(
     "patch-died",

@@ -1,35 +1,45 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A node's part in a patch, with real commands as plain processes."""
+"""A node's part in a patch, with real commands as plain processes; and what release 43bfc5d9 has left of a patch."""
 
 import asyncio
+import json
+from contextlib import nullcontext
 from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from farmd.base.clock import boot_id
+from farmd.base.clock import boot_id, utc_text
+from farmd.client import read_answer
+from farmd.compat.patching import is_former_drain
+from farmd.daemon.admin.operations import Operations
 from farmd.daemon.admin.patching import Patching
+from farmd.daemon.api import server as api
 from farmd.findings.catalogue import patching as found
+from farmd.host import processes
 from farmd.host.launch import PlainProcesses
-from farmd.model.patching import PatchOrder, PatchRecord
 from farmd.model.runtime.callers import AccessRole
-from farmd.operations.patch_record import RECORD, write_record
-from farmd.operations.record import cancel_file
 from tests.raising import raises_kind
+from tests.unit.console.browsing import send
+from tests.unit.fake_farmd import FakeFarmd
+from tests.unit.waiting import until
 
 
 class NotingLauncher(PlainProcesses):
-    """Runs the commands of jobs, and only notes the operation."""
+    """Runs the commands of jobs, and only notes the units of operations."""
 
-    has_operation = False
+    def __init__(self):
+        super().__init__()
+        self.units = set()
 
     async def detach(self, unit, module, words, output):
-        if unit == "farm-patch":
-            self.has_operation = True
-        else:
+        if unit == "farm-patch-job":
             await super().detach(unit, module, words, output)
+        else:
+            self.units.add(unit)
 
     async def runs(self, program):
-        return self.has_operation if program.unit == "farm-patch" else await super().runs(program)
+        return program.unit in self.units or await super().runs(program)
 
 
 @pytest.fixture
@@ -38,9 +48,30 @@ def launcher():
 
 
 @pytest.fixture
-def patching(tmp_path, launcher):
-    config = SimpleNamespace(state_dir=tmp_path, api_socket=tmp_path / "api.sock", me=SimpleNamespace(name="a"))
-    return Patching(config, launcher, lambda *_: None)
+def config(tmp_path):
+    me = SimpleNamespace(name="a", id=0)
+    return SimpleNamespace(state_dir=tmp_path, api_socket="", me=me, members=[me], member={"a": me}.get)
+
+
+@pytest.fixture
+def operations(config, launcher):
+    return Operations(config, launcher, Mock(others=[]), AsyncMock(return_value=[]), nullcontext, lambda *_: None)
+
+
+@pytest.fixture
+def patching(config, launcher, operations):
+    return Patching(config, launcher, operations)
+
+
+@pytest.fixture
+def ask(patching, tmp_path):
+    app = api.build(FakeFarmd(tmp_path), patching.routes)
+
+    async def ask(method, path, body=None):
+        status, _, answer = await send(app, method, path, {}, b"" if body is None else json.dumps(body).encode())
+        return read_answer(status, answer, "farmd").data
+
+    return ask
 
 
 def test_only_an_admin_may_use_any_route(patching):
@@ -62,39 +93,103 @@ async def test_a_farmd_outside_of_systemd_reboots_nothing_and_a_job_is_no_path(p
         await patching._start_job("../1f", command="true")
 
 
+async def test_a_command_that_hangs_is_ended_with_its_children(ask, tmp_path):
+    pid_file = tmp_path / "pid"
+    await ask("PUT", "/v1/patch/jobs/1f", {"command": f"sleep 1500 & echo $! >{pid_file}; wait"})
+    await until(lambda: pid_file.exists() and pid_file.read_text())
+
+    await ask("DELETE", "/v1/patch/jobs/1f")
+
+    job = await ask("GET", "/v1/patch/jobs/1f")
+    assert (job["is_running"], job["status"]) == (False, None)
+    await until(lambda: processes.find(int(pid_file.read_text())) is None)
+
+
+async def test_the_released_routes_begin_show_and_cancel_an_operation(ask, operations):
+    with raises_kind(found.PATCH_USAGE):
+        await ask("POST", "/v1/patch", {"command": " "})
+    assert not (await ask("GET", "/v1/patch"))["begun_at"]
+
+    await ask("POST", "/v1/patch", {"command": "true", "reboot": True})
+    await ask("POST", "/v1/patch/cancel", {})
+
+    shown = await ask("GET", "/v1/patch")
+    assert (shown["is_running"], shown["is_done"], shown["begun_at"][:10]) == (True, False, utc_text()[:10])
+    assert operations.book.find(shown["operation"]).request == "cancel"
+    with raises_kind(found.PATCH_RUNS):
+        await ask("POST", "/v1/patch", {"reboot": True})
+
+
+def store_former_patch(folder, **fields):
+    order = {"command": "apt-get -y upgrade", "reboot": True, "within_seconds": 30, "healthy_within_seconds": 900}
+    record = {"order": order, "by": "ann", "begun_at": utc_text(), "finished": ["c"], "drained": ["a"], "node": "a"}
+    record |= {"job": "", "is_changed": True, "old_boot": "before", "failure": "", "is_done": False}
+    (folder / "patch").mkdir()
+    (folder / "patch" / "record.json").write_text(json.dumps(record | fields))
+
+
 @pytest.mark.parametrize(
-    ("node", "old_boot", "failure", "codes"),
+    ("fields", "codes"),
     [
-        ("a", "before", "", ["patch-under-way"]),
-        ("a", "before", "it has failed", ["patch-stopped"]),
-        ("a", "", "", ["patch-stopped"]),
-        ("b", "before", "", ["patch-stopped"]),
-        ("a", None, "", []),
+        ({}, ["patch-under-way"]),
+        ({"failure": "it has failed"}, ["patch-stopped"]),
+        ({"old_boot": ""}, ["patch-stopped"]),
+        ({"old_boot": boot_id()}, ["patch-stopped"]),
+        ({"node": "b"}, ["patch-stopped"]),
+        ({"is_done": True}, []),
+        ({"order": 7}, []),
     ],
 )
-async def test_it_goes_on_by_itself_only_after_the_reboot_that_it_has_ordered(
-    patching, launcher, tmp_path, node, old_boot, failure, codes
+async def test_a_stored_patch_goes_on_by_itself_only_after_the_reboot_that_it_has_ordered(
+    patching, operations, launcher, tmp_path, fields, codes
 ):
-    (tmp_path / "patch").mkdir()
-    boot = boot_id() if old_boot is None else old_boot
-    record = PatchRecord(PatchOrder(reboot=True), "root", "", node=node, old_boot=boot, failure=failure)
-    write_record(tmp_path / "patch", record)
+    store_former_patch(tmp_path, **fields)
 
-    assert [finding.kind.code for finding in (await patching.step()).findings] == codes
-    assert launcher.has_operation == (codes == ["patch-under-way"])
+    await patching.poll()
+    await operations.poll()
+
+    assert [finding.kind.code for finding in (await operations.show()).findings] == codes
+    assert bool(launcher.units) == (codes == ["patch-under-way"])
 
 
-async def test_a_cancel_outlasts_the_reboot_and_ends_when_a_person_resumes(patching, launcher, tmp_path):
-    folder = tmp_path / "patch"
-    folder.mkdir()
-    write_record(folder, PatchRecord(PatchOrder(reboot=True), "root", "", node="a", old_boot="before"))
-    await patching._cancel(None)
+async def test_a_stored_patch_is_adopted_when_its_process_has_ended_and_resumed_where_it_was(
+    patching, operations, launcher, ask, tmp_path
+):
+    store_former_patch(tmp_path, failure="it has failed")
+    launcher.units.add("farm-patch")
+    await patching.poll()
+    assert (operations.book.records, (await ask("GET", "/v1/patch"))["is_running"]) == ([], True)
 
-    await patching.step()
-    assert launcher.has_operation
-    assert cancel_file(folder / RECORD).exists()
+    launcher.units.clear()
+    await patching.poll()
+    await ask("POST", "/v1/patch/resume", {})
+    await patching.poll()
 
-    launcher.has_operation = False
-    await patching._resume(None)
-    assert launcher.has_operation
-    assert not cancel_file(folder / RECORD).exists()
+    (record,) = operations.book.records
+    assert (record.is_running, record.by, record.order["command"]) == (True, "ann", "apt-get -y upgrade")
+    assert (record.state["finished"], record.state["is_changed"], [*record.state["former_drains"]]) == (
+        ["c"],
+        True,
+        ["a"],
+    )
+
+
+async def test_a_forgotten_patch_is_no_warning_also_after_a_restart(patching, operations, ask, tmp_path):
+    store_former_patch(tmp_path, failure="it has failed")
+    await patching.poll()
+
+    await ask("POST", "/v1/patch/forget", {})
+    await patching.poll()
+
+    assert operations.book.open == []
+
+
+@pytest.mark.parametrize(
+    ("at", "reason", "is_the_patchs"), [("2", "patch", True), ("0", "new disk", True), ("3", None, False)]
+)
+def test_a_stored_patch_has_its_drain_unless_a_person_has_drained_the_node_since(at, reason, is_the_patchs):
+    events = [{"id": number + 1, "at": "0", "type": "view.started", "data": {}} for number in range(2500)]
+    events[2200] |= {"at": at, "type": "drain.requested", "data": {"member": "a", "reason": reason}}
+    client = Mock(events=lambda after=0, limit=0: Mock(data={"events": events[after : after + limit]}))
+
+    assert is_former_drain([client], "a", since="1") == is_the_patchs

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """An operation ends only its own drain, whichever nodes the commands go to."""
 
-import json
 from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, MagicMock
@@ -9,7 +8,6 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-from farmd.base.clock import utc_text
 from farmd.base.errors import FarmError, NotFound, PeerError
 from farmd.cluster.protocol.values.requests import Drain
 from farmd.daemon.farm_backend import DaemonBackend
@@ -129,15 +127,3 @@ async def test_a_person_takes_the_drain_over_while_the_leading_node_is_away(clus
     cluster.silent = set()
 
     assert not await cluster.patch_ends_drain()
-
-
-@pytest.mark.parametrize("has_person_drained", [False, True])
-async def test_the_stored_patch_of_an_older_release_keeps_its_drain(tmp_path, has_person_drained):
-    (folder := tmp_path / "node1" / "patch").mkdir(parents=True)
-    (folder / "record.json").write_text(json.dumps({"begun_at": utc_text(), "drained": ["node2"]}))
-    cluster = Cluster(tmp_path)
-    cluster.drained = {farms.NODES[1]}
-    reason = "new disk" if has_person_drained else "patch"
-    cluster.events["node3"].append("drain.requested", "drain", {"member": "node2", "reason": reason})
-
-    assert await cluster.patch_ends_drain() != has_person_drained
