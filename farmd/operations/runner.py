@@ -20,7 +20,7 @@ from farmd.model.rolling import ROLL_LEASE_S
 from farmd.model.runtime.callers import AccessRole
 from farmd.operations import clock
 from farmd.operations.clients import Clients
-from farmd.operations.progress import INTERRUPTED, Progress, Steps, done, is_restarting, retry
+from farmd.operations.progress import INTERRUPTED, Progress, Steps, done, is_restarting, retry, uninterrupted
 
 OrderT = TypeVar("OrderT")
 StateT = TypeVar("StateT")
@@ -126,7 +126,7 @@ def conduct(
         last = Progress(INTERRUPTED, failure, outcome="error", kind="remark")
     if failure:
         phase = OperationPhase.STOPPED if keeper.state_data() else OperationPhase.FAILED
-    with suppress(FarmError):  # farmd then takes the end from the log.
+    with suppress(FarmError), uninterrupted():  # After an error, farmd takes the end from the log.
         keeper.save(_RESTART_S, phase=phase, failure=failure, deadline_s=clock.wall_s(), awaits_reboot=False)
     yield last
 
