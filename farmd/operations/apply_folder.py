@@ -1,11 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """Brings a cluster to a folder that `folder_review` has checked: first what it adds and changes, last what it removes.
 
-Each part compares the order with the files in force, so an interrupted run is simply repeated, on any node.
+Each part compares the order with the files in force, so an interrupted run is simply repeated.
 """
 
 from __future__ import annotations
 
+import json
+import secrets
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -13,10 +15,14 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
-from farmd.base.errors import BadRequest, ConfigError, FarmError, Refused
+from farmd.base.errors import BadRequest, ConfigError, FarmError, NotFound, Refused, writing
+from farmd.base.files.durable import replace_file
+from farmd.base.net.codec import from_json, to_json
 from farmd.config.module.values import ModuleConfig
+from farmd.findings.catalogue.cluster_folder import FOLDER_IS_ELSEWHERE, FOLDER_SPLITS_APPLICATION
 from farmd.findings.catalogue.operations import MODULE_DID_NOT_START
 from farmd.findings.catalogue.proxy import PROXY_PORT_TAKEN, PROXY_TARGET_SILENT
+from farmd.model.cluster.nodes import Role
 from farmd.model.module_options import ReadyOptions
 from farmd.operations import change
 from farmd.operations.clients import Clients
@@ -24,7 +30,8 @@ from farmd.operations.cluster_folder import InForce
 from farmd.operations.module_change import require_started, wait_for_module
 from farmd.operations.module_condition import condition
 from farmd.operations.module_remove import refuse_removal, remove_module
-from farmd.operations.progress import Progress, Steps, is_restarting, retry, wait
+from farmd.operations.progress import Progress, Steps, done, is_restarting, retry, wait
+from farmd.operations.runner import OperationKind, Run
 from farmd.operations.sync import sync
 from farmd.revisions import portable
 from farmd.revisions.files import FARM_TOML
@@ -34,6 +41,7 @@ T = TypeVar("T")
 ANSWER_S = 30.0
 _PRIMARY_S = 180.0
 _AGAIN_S = 0.3
+_SPOOL = "apply"
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,23 +66,87 @@ class FolderOrder:
     alone: bool = False
 
 
-def apply_folder(cluster: Clients, farm_toml: Path, order: FolderOrder) -> Steps[None]:
-    """Put the folder in `order` in force, and yield the progress. `farm_toml` is the path of this node's file.
+@dataclass(frozen=True, slots=True)
+class SpooledFolder:
+    """The `name` of a `FolderOrder` in the leader's state folder. It may hold secrets, so no record has it."""
+
+    farm_toml: str
+    name: str
+
+
+@dataclass(slots=True)
+class ApplyState:
+    """The module whose removal was begun last. From then on, the folder is half applied."""
+
+    removing: str = ""
+
+
+def spool(order: FolderOrder, farm_toml: Path, state_dir: Path) -> SpooledFolder:
+    """Store `order` for an operation on this node, which has these paths, and return the operation's order."""
+    spooled = SpooledFolder(str(farm_toml.absolute()), secrets.token_hex(8))
+    with writing(folder := state_dir / _SPOOL, "Run farmctl as root, and see `df`"):
+        folder.mkdir(0o700, exist_ok=True)
+        replace_file(folder / f"{spooled.name}.json", json.dumps(to_json(order)).encode())
+    return spooled
+
+
+def apply_folder(run: Run[SpooledFolder, ApplyState]) -> Steps[None]:
+    """Put the spooled folder in force, and yield the progress.
 
     Modules are removed only when all else runs. A module that needs the port or unit of a removed one follows it.
     """
-    cluster = cluster.patient(ANSWER_S)
-    everything = (FARM_TOML, *order.changes)
+    cluster, farm_toml = run.cluster.patient(ANSWER_S), Path(run.order.farm_toml)
     now = read_in_force(cluster, farm_toml)
+    order = _unspool(now.config.state_dir, run.order.name)
+    run.state.removing = run.state.removing or run.record.inherited.get("removing", "")
+    if run.state.removing not in order.removes:  # An earlier folder has stopped it.
+        yield from _start_again(run)
+    everything = (FARM_TOML, *order.changes)
     check_order(cluster, now, order)
     if removed := _modules_to_remove(now, order):
         yield from _commit(cluster, now, order, _parts_that_fit(cluster, now, order, everything))
         check_order(cluster, read_in_force(cluster, farm_toml), order)
-        for module in removed:
-            node = _node_with(cluster, now, module)
-            yield from map(as_progress, remove_module(node, farm_toml, module.name))
+        for module in sorted(removed, key=lambda module: module.name != run.state.removing):
+            run.state.removing = module.name
+            run.save()
+            yield from map(as_progress, remove_module(_node_with(cluster, now, module), farm_toml, module.name))
         now = read_in_force(cluster, farm_toml)
     yield from _commit(cluster, now, order, everything)
+    yield done("the folder is in force")
+
+
+def _start_again(run: Run[SpooledFolder, ApplyState]) -> Steps[None]:
+    """Start the module that was stopped for a removal which has not come, on each node that has it.
+
+    Raises FarmError if a node is away, because the module may be stopped there.
+    """
+    failures = []
+    for node, member in run.members().items():
+        try:
+            if run.state.removing and member["role"] == Role.NODE:
+                despite_restarts(partial(run.cluster.on(node).client().order_module, run.state.removing, "start"))
+                yield Progress("start", f"{node}: starts {run.state.removing} again", node)
+        except FarmError as error:
+            failures += [] if isinstance(error, NotFound) else [error]
+    if failures:
+        raise failures[0]
+    run.state.removing = ""
+
+
+KIND = OperationKind(
+    SpooledFolder, ApplyState, apply_folder, what=lambda _: "apply of a folder", command="apply", undo=_start_again
+)
+
+
+def _unspool(state_dir: Path, name: str) -> FolderOrder:
+    """Read the order that `spool` has stored as `name`, and delete earlier ones. Raises NotFound on another node."""
+    files = {file.stem: file for file in (state_dir / _SPOOL).glob("*.json")}
+    if (own := files.pop(name, None)) is None:
+        raise FOLDER_IS_ELSEWHERE.error()
+    with writing(own, "See `df`"):
+        for file in files.values():
+            file.unlink()
+        return from_json(FolderOrder, json.loads(own.read_text()))
 
 
 def check_order(cluster: Clients, now: InForce, order: FolderOrder) -> None:
@@ -144,8 +216,16 @@ def _compare(cluster: Clients, wanted: dict[str, Any], *, ask_all: bool) -> None
 
 
 def _modules_to_remove(now: InForce, order: FolderOrder) -> list[ModuleConfig]:
-    """Return the modules in force that `order` removes: a proxy before its application, and databases last."""
-    modules = [module for module in now.config.modules if module.name in order.removes]
+    """Return the modules in force that `order` removes: a proxy before its application, and databases last.
+
+    The main module of an application stands for all of it. Raises FarmError if `order` removes only a part.
+    """
+    modules = []
+    for module in now.config.modules:
+        main = module.application.name if module.application else module.name
+        if (main in order.removes) != (module.name in order.removes):
+            raise FOLDER_SPLITS_APPLICATION.error(application=main, module=module.name)
+        modules += [module] if module.name == main and main in order.removes else []
     return sorted(modules, key=lambda module: (not module.proxy, bool(module.pair)))
 
 

@@ -17,7 +17,7 @@ from farmd.findings.catalogue.cluster_folder import FIRST_PRIMARY_LOSES_DATA, FO
 from farmd.findings.catalogue.module_commands import MIRROR_PORT_CLOSED
 from farmd.model.answers import PlanData
 from farmd.model.module_options import ReadyOptions
-from farmd.operations import apply_folder
+from farmd.operations import apply_folder, follower
 from farmd.operations.apply_folder import FolderOrder, despite_restarts
 from farmd.operations.change import patient_client
 from farmd.operations.clients import Clients
@@ -42,8 +42,8 @@ class FolderRequest:
     confirm_s: int = 0
     alone: bool = False
 
-    def run(self, farm_toml: Path, carry_out: Callable[[FolderOrder], Steps[object]]) -> Steps[None]:
-        """Check the folder on all nodes, show the difference, ask the operator, and have `carry_out` make the change.
+    def run(self, farm_toml: Path) -> Steps[None]:
+        """Check the folder on all nodes, show the difference, ask the operator, and follow its operation.
 
         `farm_toml` is the path of this node's file. A dry run ends after the difference.
         """
@@ -59,12 +59,15 @@ class FolderRequest:
         revision, text = now.revision, "the folder is in force" if difference else "nothing to change"
         if self.is_dry_run:
             text = "this is what would change" if difference else "nothing would change"
-        for step in carry_out(order) if difference and not self.is_dry_run else ():
-            revision = step.values.get("revision", revision)
-            if step.step != "in-force":
-                yield apply_folder.as_progress(step)
-            elif self.confirm_s:
-                text = step.text  # It says how long is left.
+        elif difference:
+            for step in follower.start(
+                self.cluster, "apply", apply_folder.spool(order, farm_toml, now.config.state_dir)
+            ):
+                revision = step.values.get("revision", revision)
+                if step.step == "in-force" and self.confirm_s:
+                    text = step.text  # It says how long is left.
+                elif step.step != "in-force" and not step.outcome:
+                    yield step
         if kept := [] if self.prunes else staged.lacking:
             remark = f"the folder lacks {listed(kept)}, which the cluster keeps. To remove modules, add --prune"
             yield Progress("kept", remark, values={"modules": kept}, kind="remark")
@@ -111,7 +114,7 @@ class FolderRequest:
     def _ask(self, staged: StagedFolder, order: FolderOrder) -> None:
         """Ask the operator all that `order` needs: consent to its removals, and to the ports of its modules."""
         if order.removes and self.operator.is_present and not self.operator.yes:
-            self.operator.agree(f"This stops and removes {listed(order.removes)} on all nodes. Go on?")
+            self.operator.agree(f"This stops and removes {listed(order.removes)}, as `module remove` does. Go on?")
         for name in order.changes:
             self.operator.offer_module_ports(staged.config.path, name)
 

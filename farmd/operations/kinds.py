@@ -10,6 +10,7 @@ from farmd.findings.catalogue.runner import BAD_OPERATION
 from farmd.operations.runner import OperationKind
 
 KINDS = {
+    "apply": "farmd.operations.apply_folder",
     "deploy": "farmd.operations.deploy",
     "patch": "farmd.operations.patch",
     "remove": "farmd.operations.members",

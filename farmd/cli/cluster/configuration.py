@@ -10,6 +10,7 @@ import typer
 
 from farmd.base.phrases import listed
 from farmd.base.places import DEFAULT_CONFIG
+from farmd.cli.operation import AbortOption, AttachOption, ResumeOption, steered
 from farmd.cli.options import ConfigOption
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.cluster_folder import FOLDER_USAGE
@@ -60,6 +61,9 @@ def apply(
         ),
     ] = None,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="DIR: do not ask, and open ports in the firewalls")] = False,
+    attach: AttachOption = False,
+    resume: ResumeOption = False,
+    abort: AbortOption = False,
     config: ConfigOption = DEFAULT_CONFIG,
 ) -> None:
     """Bring this node's farm.toml and modules to all nodes, or those of a folder.
@@ -70,17 +74,19 @@ def apply(
     With a folder, a new mirror begins with the data on the first of its `nodes`, and this node publishes the shared
     paths that have no version yet. See `farmctl help cluster-folder`.
     """
+    if steered(session, "apply", attach, resume, abort, has_order=file is not None or dry_run):
+        return
     is_folder = file is not None and file.is_dir()
     if session.node if is_folder else prune or accept:
         raise FOLDER_USAGE.error()
     if file is not None and is_folder:
         from farmd.cli.module.install import terminal_operator
-        from farmd.operations.apply_folder import ANSWER_S, apply_folder
+        from farmd.operations.apply_folder import ANSWER_S
         from farmd.operations.folder_review import FolderRequest
 
         cluster, operator = session.patient(ANSWER_S), terminal_operator(session, yes)
         request = FolderRequest(cluster, operator, file, dry_run, prune, tuple(accept or ()), confirm, alone)
-        session.follow(request.run(config, lambda order: apply_folder(session, config, order)))
+        session.follow(request.run(config))
     elif dry_run:
         _show_difference(session, file)
     else:

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Refusals about the folder that `farmctl apply DIR` reads, and `farmctl cluster export` writes."""
 
-from farmd.base.errors import BadRequest
+from farmd.base.errors import BadRequest, NotFound
 from farmd.findings.finding import refusal
 
 _PAGE = "cluster-folder"
@@ -47,6 +47,21 @@ FOLDER_ENTRY_UNREAD = refusal(
     "it cannot be read: {cause}",
     "Check the folder out completely. To remove a module, delete its entry and add --prune",
     raises=BadRequest,
+    runbook=_PAGE,
+)
+FOLDER_SPLITS_APPLICATION = refusal(
+    "folder-splits-application",
+    "the application {application}",
+    "the folder has only one of its modules {application} and {module}",
+    "Delete both from the folder, or export the cluster again",
+    runbook=_PAGE,
+)
+FOLDER_IS_ELSEWHERE = refusal(
+    "folder-is-elsewhere",
+    "apply",
+    "only the node where it was begun has the folder's files",
+    "Run `farmctl apply DIR` again, on any node: it does what is left. Or resume on that node",
+    raises=NotFound,
     runbook=_PAGE,
 )
 TEMPLATE_DIFFERS = refusal(

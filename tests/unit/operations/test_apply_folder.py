@@ -17,7 +17,7 @@ from farmd.findings.catalogue import cluster_folder as refusals
 from farmd.findings.catalogue.operations import MODULE_DID_NOT_START, PEER_MAY_BE_NEWER
 from farmd.findings.catalogue.proxy import PROXY_PORT_TAKEN, PROXY_TARGET_INVALID, PROXY_TARGET_SILENT
 from farmd.model.module_options import ReadyOptions
-from farmd.operations import apply_folder
+from farmd.operations import apply_folder, follower
 from farmd.operations.cluster_folder import InForce, export, stage_folder
 from farmd.operations.folder_review import FolderRequest
 from farmd.operations.progress import run
@@ -25,6 +25,7 @@ from farmd.proxy import plan as proxy_plan
 from farmd.revisions import folder as cluster_files
 from farmd.revisions.files import ClusterFiles, difference
 from tests.raising import raises_kind
+from tests.support.operations import conducted
 
 SITE = 'services = ["nginx"]\n[[vip]]\naddress = "192.0.2.100"\n[[rule]]\nport = 80\n'
 APP = 'services = ["app"]\n[[check]]\ntcp = "127.0.0.1:8000"\n'
@@ -69,11 +70,8 @@ class Farmd:
         operator.agree = lambda question: self.questions.append(list(self.log))
         steps = []
         request = FolderRequest(self, operator, self.folder, **options)
-        run(request.run(self.farm_toml, self._carry_out), steps.append)
+        run(request.run(self.farm_toml), steps.append)
         return steps
-
-    def _carry_out(self, order):
-        return apply_folder.apply_folder(self, self.farm_toml, order)
 
     def in_force(self):
         return InForce.read(self, self.farm_toml)
@@ -106,7 +104,7 @@ class Farmd:
         return answer(revision=self.number, difference=changes)
 
     def configuration(self):
-        return answer(revision={"number": self.number, "confirm_s": 0}, is_in_force=True)
+        return answer(revision={"number": self.number, "confirm_s": 0}, is_in_force=True, modules={})
 
     def status(self):
         return answer(members=[])
@@ -139,7 +137,9 @@ class Farmd:
 
 
 @pytest.fixture
-def farmd(tmp_path):
+def farmd(tmp_path, monkeypatch):
+    monkeypatch.setattr(follower, "start", lambda cluster, kind, order: conducted(kind, order, cluster))
+    (tmp_path / "state").mkdir()
     return Farmd(tmp_path)
 
 
@@ -183,6 +183,22 @@ def test_a_removal_that_would_be_refused_comes_before_no_other_change(farmd):
 
     with raises_kind(PEER_MAY_BE_NEWER):
         farmd.apply({"modules/app/module.toml": APP}, prunes=True)
+
+    assert farmd.log == []
+
+
+@pytest.mark.parametrize("kept", ["shop", "shop-jobs"])
+def test_half_an_application_is_not_pruned(farmd, kept):
+    mark = '[application]\nname = "shop"\n'
+    site = '[site]\nhosts = ["shop.example"]\nport = 20000\n[[shared]]\npath = "/srv/farm/shop/release"\n'
+    files = {
+        "modules/shop/module.toml": f'services = ["web"]\n{mark}{site}',
+        "modules/shop-jobs/module.toml": f'mode = "light"\nservices = ["worker"]\n{mark}',
+    }
+    write(farmd.farm_toml.parent, files)
+
+    with raises_kind(refusals.FOLDER_SPLITS_APPLICATION):
+        farmd.apply({path: text for path, text in files.items() if f"/{kept}/" in path}, prunes=True)
 
     assert farmd.log == []
 
