@@ -37,6 +37,12 @@ def folder(name: str) -> Path:
     return release_folder(name)
 
 
+def application_at(path: str) -> str:
+    """Return the name of the application whose `folder` is `path`, or ""."""
+    name = Path(path).parent.name
+    return name if folder(name) == Path(path) else ""
+
+
 def home(name: str) -> Path:
     """Return the home directory of the application's user."""
     return top_folder(name) / "home"

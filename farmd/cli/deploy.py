@@ -5,24 +5,28 @@ from __future__ import annotations
 
 import os
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from farmd.base.errors import reason
+from farmd.base.errors import FarmError, reason
 from farmd.base.files.links import real_path
 from farmd.base.terminal import printable
+from farmd.cli.cluster.firewall import FirewallYes
 from farmd.cli.operation import AbortOption, AttachOption, ResumeOption, steered
-from farmd.cli.options import CheckTimeoutOption, LastNodeOption, WithinOption
+from farmd.cli.options import LastNodeOption, WithinOption
 from farmd.cli.output import print_note
 from farmd.cli.session import Session, verb
 from farmd.cli.sync import NoteOption
+from farmd.config.app.values import APP_FILE
+from farmd.findings.catalogue.applications import APPLICATION_OPTION_UNFIT
 from farmd.findings.catalogue.releases import BAD_ARCHIVE, DEPLOY_USAGE
 from farmd.findings.catalogue.rolling import DEPLOY_SOURCE_MISSING
 from farmd.findings.catalogue.sync import NOT_A_RELEASE
-from farmd.model.rolling import CHECK_S, DRAIN_S, ReleaseOrder
+from farmd.model.rolling import APP_CHECK_S, CHECK_S, DRAIN_S, ReleaseOrder
 from farmd.operations import archive, follower
 from farmd.operations.deploy import find_target
 from farmd.operations.sync import sync
@@ -54,13 +58,28 @@ def deploy(
     ] = None,
     canary_time: Annotated[int, typer.Option("--canary-time", metavar="SECONDS", min=1, help="For this long")] = 60,
     within: WithinOption = DRAIN_S,
-    check_timeout: CheckTimeoutOption = CHECK_S,
+    check_timeout: Annotated[
+        int | None,
+        typer.Option(
+            "--check-timeout",
+            metavar="SECONDS",
+            min=0,
+            help=f"How long a node's checks get to pass; by default {CHECK_S}, and {APP_CHECK_S} for an application",
+        ),
+    ] = None,
     force: LastNodeOption = False,
+    vip: Annotated[
+        str, typer.Option("--vip", metavar="ADDRESS", help="For the proxy of a first application", show_default=False)
+    ] = "",
+    yes: FirewallYes = False,
     attach: AttachOption = False,
     resume: ResumeOption = False,
     abort: AbortOption = False,
 ) -> None:
-    """Publish a directory node by node, and go back if a check fails.
+    """Deploy an application, or publish a directory, node by node. Go back if a check fails.
+
+    A DIR with a farm-app.toml is an application, unless --to is given. farmd makes its user, its units and its place
+    behind the proxy on all nodes. See `farmctl help application`.
 
     Each node gives its clients to the others, switches, restarts the services that run from the directory, and gets
     its clients back when its checks pass. After a failure or Ctrl-C all nodes have the old files again. If farmctl is
@@ -69,7 +88,7 @@ def deploy(
     if (attach or resume or abort) == (directory is not None):
         raise DEPLOY_USAGE.error()
     if directory is None:
-        steered(session, "deploy", attach, resume, abort)
+        steered(session, _latest_kind(session), attach, resume, abort)
         return
     target = os.path.abspath(to) if to else None
     if is_unpacked := str(directory) == "-":
@@ -78,29 +97,47 @@ def deploy(
         source = _unpack_stdin()
     else:
         source = _real_folder(directory)
+    is_application = target is None and os.path.lexists(Path(source, APP_FILE))
+    if check_timeout is None:
+        check_timeout = APP_CHECK_S if is_application else CHECK_S
+    order = ReleaseOrder(
+        source=source,
+        owner=owner,
+        note=message,
+        accept=accept,
+        within_seconds=within,
+        check_timeout_seconds=check_timeout,
+        force=force,
+        canary_percent=canary or 0,
+        canary_seconds=canary_time,
+        is_unpacked=is_unpacked,
+    )
+    if is_application:
+        from farmd.cli.application import deploy_application
+
+        deploy_application(session, order, vip, dry_run=dry_run, yes=yes)
+        return
     with ExitStack() as unpacked:
         if is_unpacked:
             unpacked.callback(archive.remove_unpacked, source)
+        if vip:
+            raise APPLICATION_OPTION_UNFIT.error(option="--vip", cause="it is only for an application")
         paths = [find_target(session, source, target)]
         if dry_run:
             session.follow(sync(session, "compare", paths, source=source, owner=owner))
             return
-        order = ReleaseOrder(
-            paths=paths,
-            source=source,
-            owner=owner,
-            note=message,
-            accept=accept,
-            within_seconds=within,
-            check_timeout_seconds=check_timeout,
-            force=force,
-            canary_percent=canary or 0,
-            canary_seconds=canary_time,
-            is_unpacked=is_unpacked,
-        )
-        deployment = follower.begin(session, "deploy", order)
+        deployment = follower.begin(session, "deploy", replace(order, paths=paths))
         unpacked.pop_all()  # The deployment may outlast farmctl, and removes the files itself.
     session.follow(follower.follow(session, deployment))
+
+
+def _latest_kind(session: Session) -> str:
+    """Return the kind of operation that the latest deployment is: that of an application, or of a directory."""
+    began = {"deploy": ""}
+    for kind in ("deploy", "application"):
+        with suppress(FarmError):
+            began[kind] = session.on(None).client().operation(kind, 0, 0).data["record"]["ident"]
+    return max(began, key=began.__getitem__)
 
 
 def _real_folder(directory: Path) -> str:

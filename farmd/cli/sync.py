@@ -9,9 +9,11 @@ from typing import Annotated, Any
 
 import typer
 
+from farmd.apps import layout
 from farmd.base.errors import FarmError
 from farmd.cli.module_text import shared_paths_table
 from farmd.cli.session import Session, verb
+from farmd.findings.catalogue.applications import APPLICATION_ROLLS_BACK_ALONE
 from farmd.model.rolling import ReleaseOrder
 from farmd.operations import sync as operation
 from farmd.operations.deploy import publish_or_roll_back
@@ -97,7 +99,7 @@ def rollback(
     """Deploy the files of an earlier version as the next one, node by node.
 
     Without VERSION it never goes to a version that farmd has rejected, and changes nothing right after such an undo.
-    certbot's directory is left as it is, unless --path names it.
+    certbot's directory and applications are left as they are, unless --path names them.
     """
     roll_back_release(session, version or 0, paths or (), message, accept or ())
 
@@ -111,7 +113,15 @@ def roll_back_release(
     lists the losses that the user accepts, as for `--accept`.
     """
     order = ReleaseOrder("rollback", _resolve_dot_paths(list(paths)), version=version, note=note, accept=list(accept))
-    session.follow(publish_or_roll_back(session, order))
+    if not (applications := [name for path in order.paths or () if (name := layout.application_at(path))]):
+        session.follow(publish_or_roll_back(session, order))
+    elif version and len(paths) == 1:
+        from farmd.cli.application import roll_back_application
+
+        roll_back_application(session, applications[0], order)
+    else:
+        cause = "an application goes back alone, and to a version that is named"
+        raise APPLICATION_ROLLS_BACK_ALONE.error(option="--path", cause=cause, application=applications[0])
 
 
 @verb(any_node=True)

@@ -18,6 +18,8 @@ PROBE_S = 30.0
 """`run_checks` waits this long for one probe, whatever the check's own timeout."""
 CHECK_S = 10
 """How long a node's checks get to pass after it has loaded a release."""
+APP_CHECK_S = 30
+"""The same for an application. gunicorn, for one, listens long before it has loaded the code."""
 RELEASE_ACTIONS = ("deploy", "publish", "rollback")
 
 

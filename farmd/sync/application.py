@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Loads the release of an application from a `farm-app.toml`: prepare, migrate, restart.
 
-The agent runs as root, so it only asks systemd to start the launcher. That reads the commands as the application's user.
+The agent is root, so it only asks systemd to start the launcher. That reads the commands as the application's user.
 """
 
 from __future__ import annotations

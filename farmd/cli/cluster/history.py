@@ -12,6 +12,7 @@ from typing import Annotated, Any
 
 import typer
 
+from farmd.apps import layout
 from farmd.base.errors import FarmError, NotFound
 from farmd.base.phrases import listed
 from farmd.base.terminal import printable
@@ -22,6 +23,7 @@ from farmd.cli.output import local_clock, print_note, table, warn
 from farmd.cli.session import Session, verb, with_json_data
 from farmd.client import Answer
 from farmd.findings.catalogue import revisions as revision_findings
+from farmd.findings.catalogue.applications import APPLICATION_ROLLS_BACK_ALONE, NO_APPLICATION_RELEASE
 from farmd.model.sync import SyncHistory
 from farmd.operations import change
 from farmd.revisions.history import (
@@ -78,6 +80,9 @@ def rollback(
             "last one of its kind",
         ),
     ] = None,
+    application: Annotated[
+        str | None, typer.Argument(metavar="[APPLICATION]", help="With `release`: the last one of this application")
+    ] = None,
     alone: AloneOption = False,
     message: sync.NoteOption = "",
     accept: sync.LossOption = None,
@@ -86,7 +91,8 @@ def rollback(
     """Undo a release, or a change of settings or modules.
 
     Later changes of the same shared path, module or farm.toml are undone with it. At a terminal it shows all that, and
-    asks. A release goes back node by node, with checks. Migrations, keys, nodes and their addresses stay as they are.
+    asks. A release goes back node by node, with checks; an application's takes its farm-app.toml along. Migrations,
+    keys, nodes and their addresses stay as they are.
 
     Without CHANGE, at a terminal, it offers the last change of any kind. In a script that means `config`, so say
     `farmctl rollback release` there. A plain number takes the whole configuration back TO that revision.
@@ -94,6 +100,9 @@ def rollback(
     To take a module of mode mirror away, use `farmctl module remove`. To bring it back, use `farmctl module add`.
     """
     _refuse_bad_name(name)
+    if application is not None and name != HistoryKind.RELEASE:
+        cause = "it can follow only the word `release`"
+        raise APPLICATION_ROLLS_BACK_ALONE.error(option="APPLICATION", cause=cause, application=printable(application))
     at_terminal = sys.stdin.isatty() and not session.json
     asks = at_terminal and not yes
     is_whole_config = name is None or name == HistoryKind.CONFIG or name.isdecimal()
@@ -103,6 +112,10 @@ def rollback(
             entries = _fetch_history(session, needs_releases=False)[1]
     else:
         entries = _fetch_history(session, needs_releases=str(name).startswith(HistoryKind.RELEASE))[1]
+    if application is not None:
+        entries = [entry for entry in entries if entry.parts == (str(layout.folder(application)),)]
+        if not entries:
+            raise NO_APPLICATION_RELEASE.error(application=printable(application))
     last = last_change(entries)
     if last is not None and last.kind is HistoryKind.RELEASE:
         if name is None and at_terminal:

@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator
 
 from farmd.config.app.values import release_folder
-from farmd.config.farm.schema import Table
+from farmd.config.farm.schema import Table, normal_path
 from farmd.config.keys import declared_keys
 from farmd.config.mirror import exclusions
 from farmd.config.module.building import build_agent, build_check, check_targets
@@ -176,7 +176,7 @@ def _application_errors(file: ModuleFile) -> Iterator[ValidationError]:
     for table_name, tables in (("shared", file.shared), ("release", file.release)):
         for i, table in enumerate(tables):
             for key in sorted(table.model_fields_set & {"reload_command", "prepare_command", "migrate_command"}):
-                if table.value().path == folder:
+                if normal_path(table.model_dump()["path"]) == folder:
                     cause = f'an application has no "{key}"'
                     yield ValidationError((table_name, i, key), cause, "Write its commands into farm-app.toml.")
 

@@ -35,12 +35,6 @@ APPLICATION_HAS_OTHER_VIP = APPLICATION_NEEDS_VIP.variant(
     text="the cluster's proxy is at {vips}, and not at {vip}",
     remedy="Nothing has changed. Leave --vip out, or add that address with `farmctl module edit {proxy}`",
 )
-APPLICATION_NEEDS_CLUSTER = refusal(
-    "application-needs-cluster",
-    "application {application}",
-    "the nodes of this cluster take no commands from each other",
-    "Nothing has changed. An application needs a cluster that `farmctl init` and `join` have made",
-)
 APPLICATION_OPTION_UNFIT = refusal(
     "application-option-unfit",
     "{option}",
@@ -48,6 +42,8 @@ APPLICATION_OPTION_UNFIT = refusal(
     "Leave that option out. A folder with a farm-app.toml is an application, unless you give --to",
     raises=BadRequest,
 )
+BAD_APPLICATION_VIP = APPLICATION_OPTION_UNFIT.variant(remedy="Write one such as 192.0.2.100")
+APPLICATION_ROLLS_BACK_ALONE = APPLICATION_OPTION_UNFIT.variant(remedy="Run `farmctl rollback release {application}`")
 APPLICATION_NOT_EVERYWHERE = refusal(
     "application-not-everywhere",
     "application {application}",
@@ -61,6 +57,10 @@ NO_EARLIER_RELEASE = refusal(
     "it has no release to go back to",
     "`farmctl history` lists its releases. To take it away, run `farmctl module remove {application}`",
     raises=NotFound,
+)
+NO_APPLICATION_RELEASE = NO_EARLIER_RELEASE.variant(
+    text="this node has no release of it",
+    remedy="`farmctl history` lists the releases, and `farmctl status` the applications",
 )
 JOBS_MODULE_NOT_REMOVED = refusal(
     "jobs-module-not-removed",

@@ -137,12 +137,8 @@ def _proxy_change(cluster: Clients, name: str, modules: Mapping[str, str], vip: 
         raise findings.APPLICATION_NAME_TAKEN.error(application=name, module=PROXY_MODULE)
     if not vip:
         vips = cluster.client().status().data["vips"]
-        owned = {
-            address
-            for module, keys in values.items()
-            if keys.get("mode", "farm") != "farm"
-            for address in addresses[module]
-        }
+        single = [module for module, keys in values.items() if keys.get("mode", "farm") != "farm"]
+        owned = {address for module in single for address in addresses[module]}
         candidates = vips if len(vips) == 1 else [address for address in vips if address not in owned]
         if len(candidates) != 1:
             raise findings.APPLICATION_NEEDS_VIP.error(application=name)

@@ -1,0 +1,75 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`farmctl deploy` and `rollback` for an application: a folder that has a `farm-app.toml`."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from dataclasses import replace
+from ipaddress import ip_address
+from pathlib import Path
+
+from farmd.base.phrases import some_of
+from farmd.base.places import DEFAULT_CONFIG
+from farmd.base.terminal import printable
+from farmd.cli.cluster.firewall import offer_for_module
+from farmd.cli.output import print_note
+from farmd.cli.session import Session
+from farmd.config.app.reader import parse_app, read_app_text
+from farmd.config.app.values import APP_FILE
+from farmd.findings.catalogue.applications import APPLICATION_OPTION_UNFIT, BAD_APPLICATION_VIP
+from farmd.model.rolling import APP_CHECK_S, ReleaseOrder
+from farmd.operations import archive, follower
+from farmd.operations.apps.deploy import AppOrder
+from farmd.operations.apps.plan import plan_release, show_plan
+from farmd.operations.apps.working_copy import commit_note, copy_release
+
+_KIND = "application"
+
+
+def deploy_application(session: Session, release: ReleaseOrder, vip: str, *, dry_run: bool, yes: bool) -> None:
+    """Deploy the application in the folder `release.source`, and print the progress. Raises FarmError.
+
+    A folder that `release.is_unpacked` is deleted in any case. `vip` is for a new proxy. With `dry_run`, only show what
+    would be made. With `yes`, ports are opened in the firewalls without asking.
+    """
+    folder = Path(release.source)
+    with ExitStack() as cleanup:
+        if release.is_unpacked:
+            cleanup.callback(archive.remove_unpacked, release.source)
+        _refuse_bad_options(release, vip)
+        text = read_app_text(folder)
+        path = Path(APP_FILE) if release.is_unpacked else folder / APP_FILE
+        app = parse_app(text, path)
+        if not release.is_unpacked:
+            copied = copy_release(folder, is_built_on_nodes=bool(app.prepare))
+            cleanup.callback(archive.remove_unpacked, str(copied.folder))
+            if copied.left_out:
+                print_note(f"the release leaves out {printable(some_of(copied.left_out))}")
+            note = release.note or commit_note(folder)
+            release = replace(release, source=str(copied.folder), note=note, is_unpacked=True)
+        if dry_run:
+            session.follow(show_plan(session, plan_release(session, text, path, vip), release.source))
+            return
+        before = session.client().configuration().data["modules"]
+        deployment = follower.begin(session, _KIND, AppOrder(app.name, release, vip))
+        cleanup.pop_all()  # The deployment may outlast farmctl, and removes the files itself.
+    session.follow(follower.follow(session, deployment))
+    for module, module_text in session.client().configuration().data["modules"].items():
+        if before.get(module) != module_text:
+            offer_for_module(session, DEFAULT_CONFIG, module, yes=yes)
+
+
+def roll_back_application(session: Session, name: str, release: ReleaseOrder) -> None:
+    """Take the application `name` back to `release.version`, with that version's commands, and print the progress."""
+    release = replace(release, force=True, check_timeout_seconds=APP_CHECK_S)
+    session.follow(follower.start(session, _KIND, AppOrder(name, release)))
+
+
+def _refuse_bad_options(release: ReleaseOrder, vip: str) -> None:
+    """Raise BadRequest if `release` has an owner, or `vip` is given and no address."""
+    if release.owner:
+        raise APPLICATION_OPTION_UNFIT.error(option="--owner", cause="an application has a user of its own")
+    try:
+        ip_address(vip or "::")
+    except ValueError:
+        raise BAD_APPLICATION_VIP.error(option="--vip", cause=f"{printable(vip)!r} is not an IP address") from None
