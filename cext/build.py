@@ -36,16 +36,20 @@ def build(root: Path = ROOT) -> list[Path]:
 
 
 def build_filter(root: Path) -> list[Path]:
-    """Compile `ebpf/farm.bpf.c` for the kernel's virtual machine, in the builds of `farmd.filter.control`."""
+    """Compile `ebpf/farm.bpf.c` for the kernel's virtual machine, in the builds of `farmd.filter.control`.
+
+    Also compiles the programs of `farmd.filter.ports`.
+    """
     return [
         _build_object(root, "farm.bpf.o"),
         _build_object(root, "farm_pull.bpf.o", "-DFARM_PULL"),
         _build_object(root, "farm_tc.bpf.o", "-DFARM_TC"),
+        _build_object(root, "farm_ports.bpf.o", source="ebpf/ports.bpf.c"),
     ]
 
 
-def _build_object(root: Path, name: str, *defines: str) -> Path:
-    """Compile one build of the filter into `farmd/filter/<name>`, unless that file is up to date."""
+def _build_object(root: Path, name: str, *defines: str, source: str = "ebpf/farm.bpf.c") -> Path:
+    """Compile `source` with these `defines` into `farmd/filter/<name>`, unless that file is up to date."""
     target = root / "farmd" / "filter" / name
     sources = [*(root / "ebpf").glob("*.[ch]"), Path(__file__)]
     if _is_fresh(target, sources):
@@ -57,7 +61,7 @@ def _build_object(root: Path, name: str, *defines: str) -> Path:
         raise BuildError(_missing("<bpf/libbpf.h>", "libbpf-dev", "libbpf-devel"))
     command = [clang, "-O2", "-g", "-target", "bpf", "-mcpu=v3", "-Wall", "-Wextra", "-Werror", *defines]
     command += [f"-fdebug-prefix-map={root}=.", "-Iebpf", *(f"-I{path}" for path in _multiarch_includes())]
-    _replace(target, lambda out: _run([*command, "-c", "ebpf/farm.bpf.c", "-o", str(out)], root))
+    _replace(target, lambda out: _run([*command, "-c", source, "-o", str(out)], root))
     return target
 
 

@@ -71,6 +71,11 @@ def command_unit(name: str) -> str:
     return f"{UNIT_PREFIX}{name}.command.service"
 
 
+def port_guards(name: str) -> dict[str, Path]:
+    """Return, by their hooks, the pins of the BPF programs that keep the application from other applications' ports."""
+    return {hook: Path("/sys/fs/bpf/farmd-ports", f"{name}-{hook}") for hook in ("bind4", "bind6")}
+
+
 def health_file(name: str) -> Path:
     """Return the file in which the running web process has noted the host and the page for its health check."""
     return Path("/run", f"{UNIT_PREFIX}{name}", "health")

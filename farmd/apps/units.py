@@ -35,11 +35,8 @@ _SANDBOX = {
 """Without `MemoryDenyWriteExecute`, which would end each program that compiles just in time."""
 
 
-def service_settings(name: str, port: int = 0) -> list[tuple[str, str]]:
-    """Return the `[Service]` settings for any process of the application `name`. `systemd-run -p` takes them, too.
-
-    Of the ports that farmd gives to applications, the process can bind only `port`; with 0, none.
-    """
+def service_settings(name: str) -> list[tuple[str, str]]:
+    """Return the `[Service]` settings for any process of the application `name`. `systemd-run -p` takes them, too."""
     settings = [
         ("User", layout.user(name)),
         ("Group", layout.user(name)),
@@ -47,10 +44,8 @@ def service_settings(name: str, port: int = 0) -> list[tuple[str, str]]:
         ("EnvironmentFile", f"-{layout.secrets_file(name)}"),
         # Not the release itself: that would be a mount, which a deployment could not exchange.
         ("ReadWritePaths", str(layout.top_folder(name))),
-        ("SocketBindDeny", f"{layout.PORTS[0]}-{layout.PORTS[-1]}"),
+        *(("BPFProgram", f"{hook}:{pin}") for hook, pin in layout.port_guards(name).items()),
     ]
-    if port:
-        settings.append(("SocketBindAllow", str(port)))
     return [*settings, *_SANDBOX.items()]
 
 
@@ -76,6 +71,6 @@ def template_text(name: str, port: int) -> str:
         "LimitNOFILE=65536",
         f"RuntimeDirectory={layout.health_file(name).parent.name}",
         "RuntimeDirectoryPreserve=yes",
-        *(f"{key}={value}" for key, value in service_settings(name, port)),
+        *(f"{key}={value}" for key, value in service_settings(name)),
     ]
     return "\n".join([*lines, ""])

@@ -30,7 +30,7 @@ from farmd.sync.manifest import Manifest
 from farmd.sync.release_commands import run_shown
 from farmd.sync.services import LoadedService
 
-_SECRETS_S = 30.0
+_DAEMON_S = 30.0
 _FIRST_START_S = 30.0
 _POLL_S = 0.1
 _LAST_LINES = 40
@@ -67,7 +67,7 @@ def load_application(
         if not os.path.lexists(layout.folder(name) / APP_FILE):  # Before the first release, or after its failure.
             mark.unlink(missing_ok=True)
             return
-        _await_secrets(shared, me)
+        _await_daemon(shared, me)
         for process in (PREPARE, MIGRATE) if migrates else (PREPARE,):
             _run_once(shared, process, me, report)
         # The ledger is about to say that this node owes no `prepare`, which must hold after a power cut.
@@ -82,13 +82,15 @@ def load_application(
         asyncio.run(_await_first_start(layout.unit(name, WEB), me))
 
 
-def _await_secrets(shared: SharedPath, me: str) -> None:
-    """Wait until this node has the secrets of the application of `shared`. Raises FarmError if they do not come."""
-    until_s = time.monotonic() + _SECRETS_S
-    while not layout.secrets_file(shared.application).exists():
-        if time.monotonic() > until_s:
-            raise SYNC_FAILED.error(path=shared.path, me=me, cause="this node lacks the application's secrets")
-        time.sleep(_POLL_S)
+def _await_daemon(shared: SharedPath, me: str) -> None:
+    """Wait until farmd has written the units and the secrets of the application of `shared`. Raises FarmError."""
+    until_s = time.monotonic() + _DAEMON_S
+    name = shared.application
+    for need, path in (("units", layout.template_file(name)), ("secrets", layout.secrets_file(name))):
+        while not path.exists():
+            if time.monotonic() > until_s:
+                raise SYNC_FAILED.error(path=shared.path, me=me, cause=f"this node lacks the application's {need}")
+            time.sleep(_POLL_S)
 
 
 def _run_once(shared: SharedPath, process: str, me: str, report: Callable[..., None]) -> None:

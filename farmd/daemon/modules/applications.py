@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import pwd
 import sys
+from contextlib import suppress
 
 from farmd.apps import layout, units
 from farmd.base.errors import FarmError
@@ -16,7 +17,8 @@ from farmd.config.app.value_types import is_app_name
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.proxying import STATIC_UNIT_PREFIX
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
-from farmd.findings.catalogue.applications import APPLICATION_LEFT_OVER, APPLICATION_UNITS_MISSING
+from farmd.filter.ports import pin_port_guard
+from farmd.findings.catalogue.applications import APPLICATION_PORTS_UNGUARDED, APPLICATION_LEFT_OVER, APPLICATION_UNITS_MISSING
 from farmd.host import systemd
 from farmd.model.cluster.nodes import Role
 
@@ -43,6 +45,11 @@ class ApplicationUnits(Controller):
         if not systemd.present():
             return StepResult(again_s=UNTIL_WOKEN)
         findings = []
+        for name, port in self._ports.items():
+            try:
+                await asyncio.to_thread(pin_port_guard, layout.port_guards(name), layout.PORTS, port)
+            except FarmError as error:
+                findings.append(APPLICATION_PORTS_UNGUARDED(application=name, me=self._me, cause=error.cause))
         templates = {layout.template_file(name): units.template_text(name, port) for name, port in self._ports.items()}
         try:
             await systemd.write_units(templates)
@@ -62,6 +69,9 @@ class ApplicationUnits(Controller):
             for pattern in (layout.unit(name, "*"), f"{layout.UNIT_PREFIX}{name}.*", f"{STATIC_UNIT_PREFIX}{name}.*"):
                 await systemd.stop_and_forget(pattern, _STOP_S)
             await systemd.remove_unit(layout.template_file(name))
+            for pin in layout.port_guards(name).values():
+                with suppress(OSError):
+                    pin.unlink()
             argv = [sys.executable, "-I", "-m", "farmd.apps.account", name]
             end = await systemd.run_unconfined(argv, f"farmd removes the application {name}")
         except FarmError as error:

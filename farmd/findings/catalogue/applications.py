@@ -9,6 +9,11 @@ APPLICATION_UNITS_MISSING = error(
     "{me} cannot write the units of its applications, so they cannot start there: {cause}",
     "Make room in /run. farmd tries again every 10 seconds",
 )
+APPLICATION_PORTS_UNGUARDED = warning(
+    "application-ports-unguarded",
+    "on {me}, the application {application} could take another application's port: {cause}",
+    "Fix that, and restart the application. farmd tries again every 10 seconds",
+)
 APPLICATION_LEFT_OVER = warning(
     "application-left-over",
     "the application {application} is removed, but {me} still has its user: {cause}",
