@@ -10,6 +10,7 @@ from farmd.findings.catalogue.runner import BAD_OPERATION
 from farmd.operations.runner import OperationKind
 
 KINDS = {
+    "application": "farmd.operations.apps.deploy",
     "apply": "farmd.operations.apply_folder",
     "deploy": "farmd.operations.deploy",
     "patch": "farmd.operations.patch",

@@ -15,7 +15,6 @@ from contextlib import suppress
 from farmd.apps import layout, units
 from farmd.base.errors import ConfigError, FarmError, reason_and_file
 from farmd.base.files.durable import replace_file
-from farmd.base.privacy import private
 from farmd.base.terminal import printable
 from farmd.client import Client
 from farmd.config.app.reader import parse_app
@@ -144,4 +143,4 @@ def _report_last_words(name: str, daemon: Client, report: Callable[..., None]) -
             invocation = asyncio.run(systemd.show(unit)).invocation
             if invocation and (lines := asyncio.run(systemd.journal_tail(invocation, _LAST_LINES)).splitlines()):
                 for line in (f"the last words of {unit}:", *(f"  {line[:500]}" for line in lines)):
-                    report("output", line=private(printable(line)))
+                    report("output", line=printable(line))

@@ -11,11 +11,21 @@ from farmd.model.cluster.nodes import Power
 from tests.servers.applications import sh
 from tests.servers.bytecode import install_on_all
 
-
 pytestmark = pytest.mark.lab
 
 NODES = ("node1", "node2")
-PACKAGES = ("certbot", "git", "haproxy", "postgresql", "nodejs", "npm", "gunicorn", "python3-django", "python3-psycopg2", "python3-venv")
+PACKAGES = (
+    "certbot",
+    "git",
+    "haproxy",
+    "postgresql",
+    "nodejs",
+    "npm",
+    "gunicorn",
+    "python3-django",
+    "python3-psycopg2",
+    "python3-venv",
+)
 SERVER = """\
 import http.server, os, sys
 import helpers.words
@@ -92,7 +102,6 @@ def cluster(module_servers, package):
     install_on_all(lab, package)
     for node in NODES:
         sh(lab, node, f"ip route replace default via {GATEWAY}; systemctl disable --now nginx postgresql")
-        sh(lab, node, """sed -i 's|^KINDS = {|&"application": "farmd.operations.apps.deploy",|' /usr/lib/farmd/lib/python3.11/site-packages/farmd/operations/kinds.py; rm -f /usr/lib/farmd/lib/python3.11/site-packages/farmd/operations/__pycache__/kinds*; systemctl try-restart farmd""")  # TRIAL
     cluster = Cluster(lab)
     cluster.must(f"farmctl init --vip {VIP} --timing slow")
     invitation = json.loads(sh(lab, "node1", "farmctl --json invite"))["data"]

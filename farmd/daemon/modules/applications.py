@@ -18,7 +18,11 @@ from farmd.config.farm.values import FarmConfig
 from farmd.config.module.proxying import STATIC_UNIT_PREFIX
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
 from farmd.filter.ports import pin_port_guard
-from farmd.findings.catalogue.applications import APPLICATION_PORTS_UNGUARDED, APPLICATION_LEFT_OVER, APPLICATION_UNITS_MISSING
+from farmd.findings.catalogue.applications import (
+    APPLICATION_LEFT_OVER,
+    APPLICATION_PORTS_UNGUARDED,
+    APPLICATION_UNITS_MISSING,
+)
 from farmd.host import systemd
 from farmd.model.cluster.nodes import Role
 
