@@ -11,9 +11,10 @@ from urllib.parse import quote, urlencode
 
 from farmd.base.errors import FarmError
 from farmd.base.phrases import with_node_name
+from farmd.base.terminal import printable
 from farmd.console.commands import CommandQuestion, build_question, is_stopped, with_prediction
 from farmd.console.seen import Seen
-from farmd.console.texts import say
+from farmd.console.texts import moment, say
 from farmd.console.views import add, overview, traffic
 from farmd.console.views import events as eventlist
 from farmd.console.views import node as nodepage
@@ -163,11 +164,17 @@ async def service_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress)
 
 
 async def output_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
-    """Build the page that shows the latest output of a module's script on one node."""
+    """Build the page that shows the latest output of a module's script on one node, or an application's log."""
     seen = await poller.poll(visit)
     module, place = wanted.path["name"], wanted.path["node"]
-    path = f"{seen.api(place)}/modules/{quote(module, safe='')}/output?offset=-{_OUTPUT_BYTES}"
-    values = {"module": module, "node": place, "output": (await visit.get(path, within_s=_WATCHED_S)).data}
+    path = f"{seen.api(place)}/modules/{quote(module, safe='')}"
+    if is_log := module in seen.applications:
+        lines = (await visit.get(f"{path}/journal", within_s=_WATCHED_S)).data["lines"]
+        text = "\n".join(f"{moment(line['at'], seen.at)} {line['process']} | {line['text']}" for line in lines)
+        output = {"run": say("output.log"), "text": printable(text)}
+    else:
+        output = (await visit.get(f"{path}/output?offset=-{_OUTPUT_BYTES}", within_s=_WATCHED_S)).data
+    values = {"module": module, "node": place, "output": output, "is_log": is_log}
     return Page("output.html", say("output.title", module=module, node=place), seen, values=values)
 
 

@@ -94,6 +94,13 @@ async def test_the_console_shows_an_application_as_one_service(tmp_path):
     assert answers((await site.browse("GET", "/modules/website-jobs"))[1])[0] == "node3 serves"
 
 
+async def test_the_console_shows_an_applications_log_as_text(tmp_path):
+    site = Stage(tmp_path, "calm")
+    make_application(site.cluster)
+    await site.sign_in("admin")
+    assert "web | &lt;script&gt;" in (await site.browse("GET", "/modules/website/output/node2"))[1]
+
+
 class Journals:
     """Stands for the nodes' farmds. Each request of a node gets the next of its answers: lines, or an error."""
 

@@ -267,6 +267,7 @@ class Stage(Site):
             ApiRoute("/v1/nodes/{node}/mirrors/{mirror}/{verb}", "Operation", self._command, "POST"),
             ApiRoute("/v1/members/{member}/remove", "Operation", self._command, "POST"),
             ApiRoute("/v1/nodes/{node}/modules/{module}/output", "ModuleOutput", self._output),
+            ApiRoute("/v1/nodes/{node}/modules/{module}/journal", "ModuleJournal", self._journal),
             ApiRoute("/v1/stories/{id}", "Story", self._story),
             ApiRoute("/v1/upgrade", "Upgrade", self._upgrade),
             ApiRoute("/v1/nodes/{node}/upgrade", "Upgrade", self._upgrade),
@@ -309,6 +310,9 @@ class Stage(Site):
             raise BadRequest("mariadb", "it does not say where its data are", "Add --directory PATH")
         text = f'mode = "mirror"\nnodes = ["node3", "{body["with"]}"]\ndirectories = ["{body["directories"]}"]\n'
         return PlanData(text=text, notes=["mariadb listens on no external port now"], starts_in_seconds=1.1)
+
+    async def _journal(self, _: Request) -> dict[str, Any]:
+        return {"lines": [{"at": _SINCE, "process": "web", "text": "<script>"}], "end": "", "has_more": False}
 
     async def _output(self, _: Request) -> OutputData:
         return OutputData(runs=["start_both"], run="start_both", text="line after line " * 30, end=480)
