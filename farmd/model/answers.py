@@ -596,6 +596,19 @@ class BusiestClients(TypedDict):
     clients: list[BusyClientData]
 
 
+class PlannedOperationData(TypedDict):
+    """A planned operation that runs or has stopped, as in `farmd.model.operations.OperationRecord`."""
+
+    ident: str
+    kind: str
+    what: str
+    by: str
+    leader: str
+    phase: str
+    step: str
+    node: str
+
+
 class RollingData(TypedDict):
     """A rolling operation in which the answering node takes part, whichever node's turn it is."""
 
@@ -637,6 +650,7 @@ class FarmStatus(TypedDict):
     """The last ten seconds of each service that has had traffic here lately. Missing on a node without a filter."""
     proxies: NotRequired[list[ProxyData]]
     rolling: NotRequired[list[RollingData]]
+    operations: NotRequired[list[PlannedOperationData]]
     balancing: NotRequired[list[BalancingData]]
     weight_limits: NotRequired[list[WeightLimitData]]
     conditions: NotRequired[list[ConditionData]]

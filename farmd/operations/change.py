@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from farmd.base.errors import AnswerLost, DaemonUnreachable, FarmError, PeerError, TimedOut
+from farmd.base.errors import AnswerLost, DaemonUnreachable, FarmError
 from farmd.base.phrases import duration, listed
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.client import Answer, Client
@@ -27,7 +27,7 @@ from farmd.findings.catalogue.revisions import EDIT_BLOCKS_ROLLBACK, LAST_CHANGE
 from farmd.model.answers import ProblemData
 from farmd.model.cluster.nodes import SILENT
 from farmd.operations.clients import Clients
-from farmd.operations.progress import Progress, Steps, answered, slow_call, wait, warnings_of
+from farmd.operations.progress import UNREACHED, Progress, Steps, answered, slow_call, wait, warnings_of
 
 _CHECK_S = 60.0
 """The timeout for a change. It is long, because the servers check the files before any server takes them."""
@@ -296,7 +296,7 @@ def not_in_force(cluster: Clients, number: int, within_s: float, node: str = "")
                 try:
                     if why := member_clients.client().configuration().data.get("why_behind"):
                         reasons.append(f"on {member['name']} {why}")
-                except (DaemonUnreachable, PeerError, TimedOut):
+                except UNREACHED:
                     # That server's engine still sends heartbeats, so the farm waits for its farmd.
                     mute.append(member["name"])
     if reasons:

@@ -7,15 +7,17 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
-from farmd.base.errors import FarmError, NotFound, PeerError
+from farmd.base.errors import FarmError, NotFound
 from farmd.base.net.codec import from_json, to_json
 from farmd.compat.operations import downgraded_progress
+from farmd.findings.catalogue.api import NO_SUCH_PATH
+from farmd.findings.catalogue.rolling import ROLL_PEER_TOO_OLD
 from farmd.findings.catalogue.runner import OPERATION_DIED, OPERATION_ENDED
 from farmd.model.operations import OperationPhase, OperationProgress, OperationRecord
 from farmd.operations import clock
 from farmd.operations.book import error_about
 from farmd.operations.clients import Clients
-from farmd.operations.progress import Progress, Steps, done, is_restarting, retry
+from farmd.operations.progress import Progress, Steps, done, is_unreached, retry
 from farmd.operations.record import replay
 
 _BEGIN_S = 30.0
@@ -28,7 +30,13 @@ _LAST_STEP_TRIES = 5
 
 def begin(cluster: Clients, kind: str, order: object) -> str:
     """Have the node of `cluster` begin an operation of `kind` with the dataclass `order`, and return its ident."""
-    return str(cluster.patient(_BEGIN_S).client().begin_operation(kind, to_json(order)).data["record"]["ident"])
+    try:
+        answer = cluster.patient(_BEGIN_S).client().begin_operation(kind, to_json(order))
+    except NotFound as error:
+        if cluster.node is None or not NO_SUCH_PATH.matches(error):
+            raise
+        raise ROLL_PEER_TOO_OLD.error(nodes=[cluster.node], what="command that goes node by node") from error
+    return str(answer.data["record"]["ident"])
 
 
 def start(cluster: Clients, kind: str, order: object) -> Steps[None]:
@@ -72,7 +80,7 @@ def follow(cluster: Clients, name: str) -> Steps[None]:
         if follower.has_ended:
             raise
         client = cluster.patient(_BEGIN_S).client()
-        retry(lambda: client.steer_operation(follower.name, "cancel"), _BEGIN_S, _is_away, _AGAIN_S)
+        retry(lambda: client.steer_operation(follower.name, "cancel"), _BEGIN_S, is_unreached, _AGAIN_S)
         text = "cancelling it. A command that runs is left to end. After another Ctrl-C, that goes on without farmctl"
         yield Progress("cancel", text, kind="remark")
         yield from follower.follow()
@@ -121,7 +129,7 @@ class _Follower:
             answer = retry(
                 lambda: self._cluster.client().operation(self.name, run, self._seen),
                 _RESTART_S if self._record else 0,
-                _is_away,
+                is_unreached,
                 _AGAIN_S,
             )
         except NotFound:
@@ -143,8 +151,3 @@ class _Follower:
         if record.request:
             raise KeyboardInterrupt
         raise error_about(record, OPERATION_ENDED)
-
-
-def _is_away(error: FarmError) -> bool:
-    """Return whether `error` only means that a node's farmd is restarting or cannot be reached."""
-    return is_restarting(error) or isinstance(error, PeerError)

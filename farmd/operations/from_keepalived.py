@@ -24,7 +24,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from farmd.base.errors import FarmError, NotFound
+from farmd.base.errors import FarmError
 from farmd.base.net.codec import from_json, to_json
 from farmd.base.phrases import listed, some_of
 from farmd.config.farm import reader
@@ -320,8 +320,7 @@ class _TakeOver:
 
     def _record_answers(self) -> Steps[None]:
         """Survey which ports answer at the VIPs under keepalived, and save the result for the later comparison."""
-        with suppress(NotFound):  # A node of release f4aa1ade makes no survey.
-            self._beginning = replace(self._beginning, answers=(yield from self._survey.take_baseline()))
+        self._beginning = replace(self._beginning, answers=(yield from self._survey.take_baseline()))
         with suppress(OSError):  # Only a take-over that is killed needs the file.
             self._notes.write_text(json.dumps(to_json(self._beginning)))
 

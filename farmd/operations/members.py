@@ -8,7 +8,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any
 
-from farmd.base.errors import DaemonUnreachable, FarmError, PeerError, Refused, TimedOut
+from farmd.base.errors import FarmError, PeerError, Refused, TimedOut
 from farmd.client import Answer, Client
 from farmd.findings.catalogue.member_commands import LAST_NODE, WOULD_LOSE_QUORUM
 from farmd.findings.catalogue.operations import (
@@ -27,7 +27,7 @@ from farmd.model.cluster.nodes import SILENT, MemberState, Role
 from farmd.model.operations import RemovalOrder
 from farmd.operations.change import commit, not_in_force, patient_client, wait_for_voters, wait_in_force
 from farmd.operations.clients import Clients
-from farmd.operations.progress import Progress, Steps, done, wait_until
+from farmd.operations.progress import UNREACHED, Progress, Steps, done, wait_until
 from farmd.operations.runner import NoState, OperationKind
 from farmd.operations.undrain import give_up_lost
 
@@ -197,7 +197,7 @@ def _check_web(cluster: Clients, names: Sequence[str]) -> None:
     def all_answer() -> bool:
         """Ask each member that has not answered yet, and return whether all have answered now."""
         for name in tuple(mute):
-            with suppress(DaemonUnreachable, PeerError, TimedOut):
+            with suppress(*UNREACHED):
                 cluster.on(name).client().configuration()
                 mute.remove(name)
         return not mute
@@ -218,7 +218,7 @@ def _drain_and_leave(cluster: Clients, member: MemberData, *, leaves: bool) -> S
             node_client.drain(
                 node, force=False, reason="it is removed"
             )  # That node knows which of its modules can move.
-        except (DaemonUnreachable, PeerError, TimedOut):
+        except UNREACHED:
             cluster.client().drain(node, force=False, reason="it is removed")
         except Refused as error:
             if not (LAST_NODE.matches(error) or WOULD_LOSE_QUORUM.matches(error)):
@@ -231,7 +231,7 @@ def _drain_and_leave(cluster: Clients, member: MemberData, *, leaves: bool) -> S
     if leaves:
         try:
             node_client.leave(force=False, within_s=0)
-        except (Refused, DaemonUnreachable, PeerError, TimedOut):
+        except (Refused, *UNREACHED):
             return
         if not _wait_state(cluster, node, SILENT, _EVERYWHERE_S):
             raise NODE_DOES_NOT_LEAVE.error(node=node)

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from farmd.base.errors import DaemonUnreachable, FarmError, Refused
+from farmd.base.errors import DaemonUnreachable, FarmError
 from farmd.config.module import store
 from farmd.config.module.folder import MODULES, load_any
 from farmd.config.module.reader import MODULE_FILE
@@ -19,7 +19,6 @@ from farmd.findings.catalogue.mirror_changes import (
     CHANGE_REPLACES_DATA,
     STANDBY_MOVE_WITHOUT_FARMD,
 )
-from farmd.findings.catalogue.module_commands import MIRROR_PORT_CLOSED
 from farmd.findings.catalogue.operations import MIRROR_CHANGE_TIMED_OUT, MODULE_FILE_LATE
 from farmd.model.mirror_change import MirrorChangePlan
 from farmd.model.module_options import MirrorOptions
@@ -27,7 +26,7 @@ from farmd.operations.change import commit
 from farmd.operations.clients import Clients
 from farmd.operations.module_change import is_managed, module_done, refuse_other_edits, require_started, wait_for_module
 from farmd.operations.module_condition import condition
-from farmd.operations.operator import Operator
+from farmd.operations.operator import Operator, plan_with_open_port
 from farmd.operations.progress import Progress, Steps, wait, wait_until
 
 _PLAN_S = 30.0
@@ -43,8 +42,8 @@ def change_mirror(cluster: Clients, config: Path, name: str, wanted: MirrorOptio
     the files say already. Raises FarmError if the change fails or the application does not start.
     """
     refuse_other_edits(cluster, config, name)
-    plan = _plan(cluster, name, wanted, operator)
     client = cluster.patient(_PLAN_S).client()
+    plan = plan_with_open_port(operator, lambda: client.plan_mirror_change(name, wanted)).data
     standby = client.module(name).data["peer"]
     if plan["text"] and not is_managed(config):
         step = f"Edit its module.toml and reload on each node, then run `farmctl module change {name}` here"
@@ -80,18 +79,6 @@ def change_mirror(cluster: Clients, config: Path, name: str, wanted: MirrorOptio
     if data is not None and data["wanted"]:
         require_started(data)
     yield module_done(condition(data) if data else "", data)
-
-
-def _plan(cluster: Clients, name: str, wanted: MirrorOptions, operator: Operator) -> MirrorChangePlan:
-    """Ask farmd to plan the change of a module's mirror. If the mirror's port is closed, offer to open it first."""
-    client = cluster.patient(_PLAN_S).client()
-    try:
-        return client.plan_mirror_change(name, wanted).data
-    except Refused as error:
-        if not MIRROR_PORT_CLOSED.matches(error):
-            raise
-        operator.offer_mirror_port(error.values["nodes"], error.values["mirror_port"])
-        return client.plan_mirror_change(name, wanted).data
 
 
 def _refuse_own_directory(wanted: MirrorOptions) -> None:

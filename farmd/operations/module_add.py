@@ -15,7 +15,6 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from farmd.base.errors import Refused
 from farmd.base.terminal import printable
 from farmd.config.farm.values import Delivery
 from farmd.config.module import store
@@ -33,7 +32,6 @@ from farmd.config.module.source import is_source, name_of
 from farmd.config.module.values import MIRROR_PORT, Balance, ModuleMode
 from farmd.config.safekit.package import is_package
 from farmd.config.toml_text import read_text, tables
-from farmd.findings.catalogue.module_commands import MIRROR_PORT_CLOSED
 from farmd.findings.catalogue.operations import MODULE_EXISTS, MODULE_HAS_OTHER_VIPS, PLAN_LOSES_FILES
 from farmd.findings.catalogue.usage import AFFINITY_NEEDS_FARM, OPTIONS_NEED_READY_MODULE, VIP_AMBIGUOUS, VIP_MISSING
 from farmd.findings.finding import Finding
@@ -49,7 +47,7 @@ from farmd.operations.module_change import (
     put_in_force,
     refuse_other_edits,
 )
-from farmd.operations.operator import Operator
+from farmd.operations.operator import Operator, plan_with_open_port
 from farmd.operations.progress import Progress, Steps, warnings_of
 
 _PLAN_S = 30.0
@@ -138,13 +136,7 @@ def _add_from_template(cluster: Clients, config: Path, new: NewModule, name: str
     """
     source = new.source
     wanted = new.wanted
-    try:
-        plan = plan_module(cluster, source.name, name, wanted)
-    except Refused as error:
-        if not MIRROR_PORT_CLOSED.matches(error):
-            raise
-        operator.offer_mirror_port(error.values["nodes"], error.values["mirror_port"])
-        plan = plan_module(cluster, source.name, name, wanted)
+    plan = plan_with_open_port(operator, lambda: plan_module(cluster, source.name, name, wanted))
     current = config.absolute().parent / MODULES / name
     plan["text"] = with_access_logs(plan["text"], new.access_logs)
     plan["text"] = with_affinity(plan["text"], _affinity(config, current, plan["text"], new, operator))

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import time
 from itertools import pairwise
 from pathlib import Path
 
@@ -15,6 +14,7 @@ from farmd.findings.catalogue.revisions import CHANGE_NOT_TAKEN, OTHER_EDITS
 from farmd.findings.finding import parts_of, reworded
 from farmd.model.answers import MemberData, ModuleData
 from farmd.model.cluster.nodes import Role
+from farmd.operations import clock
 from farmd.operations.change import commit
 from farmd.operations.clients import Clients
 from farmd.operations.module_condition import condition, start_failure
@@ -102,7 +102,7 @@ def wait_for_module(cluster: Clients, name: str, *, is_removed: bool, patient: b
         waits = data["waits_for"] and data["mode"] != "light"  # In mode light the nodes soon choose who runs it.
         return bool(not patient or data["readiness"] == "Ready" or data["trouble"] or waits)
 
-    time.sleep(_FIRST_S)
+    clock.sleep(_FIRST_S)
     yield from wait(is_settled, _RETURN_S)
     return data
 

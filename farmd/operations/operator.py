@@ -6,12 +6,16 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
+from farmd.base.errors import Refused
+from farmd.findings.catalogue.module_commands import MIRROR_PORT_CLOSED
 from farmd.model.network.rules import Affinity
 
 if TYPE_CHECKING:
     from farmd.config.module.values import ModuleConfig
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,3 +36,14 @@ class Operator:
     """Offers to open the ports of a module. Takes the farm.toml beside which it lies, and its name."""
     check_containers: Callable[[ModuleConfig], None] = lambda _: None
     """Raises Refused if a new mirror module's containers on the person's node keep data outside its directories."""
+
+
+def plan_with_open_port(operator: Operator, plan: Callable[[], T]) -> T:
+    """Return the result of `plan`. If a mirror's closed port refuses it, offer to open the port, and plan again."""
+    try:
+        return plan()
+    except Refused as error:
+        if not MIRROR_PORT_CLOSED.matches(error):
+            raise
+        operator.offer_mirror_port(error.values["nodes"], error.values["mirror_port"])
+        return plan()

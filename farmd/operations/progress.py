@@ -18,7 +18,7 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from farmd.base.envelope import envelope
-from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, TimedOut
+from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, PeerError, TimedOut
 from farmd.operations import clock
 
 if TYPE_CHECKING:
@@ -28,6 +28,8 @@ T = TypeVar("T")
 
 INTERRUPTED = "interrupted"
 """The last step of an operation that was cancelled."""
+UNREACHED = (DaemonUnreachable, PeerError, TimedOut)
+"""The errors which only mean that a node's farmd is restarting, or cannot be reached."""
 _POLL_S = 0.1
 _REMIND_S = 10.0
 _PREFIXES = {"remark": "farmctl: ", "warning": "farmctl: warning: "}
@@ -172,6 +174,11 @@ def retry(call: Callable[[], T], within_s: float, is_passing: Callable[[FarmErro
 def is_restarting(error: FarmError) -> bool:
     """Return whether `error` may have been caused by a restart of farmd."""
     return isinstance(error, DaemonUnreachable | TimedOut)
+
+
+def is_unreached(error: FarmError) -> bool:
+    """Return whether `error` is one of `UNREACHED`."""
+    return isinstance(error, UNREACHED)
 
 
 def slow_call(call: Callable[[], T], what: str) -> Steps[T]:

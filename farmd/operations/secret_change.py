@@ -53,7 +53,6 @@ def change_secrets(run: Run[SecretOrder, NoState]) -> Steps[None]:
         return
     pace = RollPace(order.check_timeout_seconds, order.within_seconds, order.force)
     with Roll(run.cluster, f"change of {application}'s secrets", pace, module=application) as roll:
-        roll.refuse_older()
         trial = _SecretTrial(roll, application, changes, max(pace.check_s, START_S))
         try:
             finished = yield from roll.for_each_node(roll.nodes, trial.take_turn)

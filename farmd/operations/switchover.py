@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import math
-import time
 
 from farmd.base.errors import FarmError
 from farmd.client import Client
@@ -16,6 +15,7 @@ from farmd.findings.catalogue.operations import (
     SWITCHOVER_NOT_LEFT,
 )
 from farmd.model.answers import ModuleData
+from farmd.operations import clock
 from farmd.operations.clients import Clients
 from farmd.operations.module_condition import condition, start_failure
 from farmd.operations.progress import wait_until
@@ -65,8 +65,8 @@ def await_arrival(here: Client, there: Client, module: str, wait_s: float) -> Mo
         if failure:
             # The peer tries again and again only until this replica is in sync. Then it gives the module back.
             if (local_status["state"], local_status["readiness"]) == ("SECOND", "Transient"):
-                resyncing_s = time.monotonic()
-            stays_there = bool(peer_status.get("fails")) and time.monotonic() > resyncing_s + _NOTICED_S
+                resyncing_s = clock.now_s()
+            stays_there = bool(peer_status.get("fails")) and clock.now_s() > resyncing_s + _NOTICED_S
             return local_status["serving"] or stays_there or bool(start_failure(local_status))
         return is_back or (
             peer_status["serving"] and (local_status["state"], local_status["readiness"]) == ("SECOND", "Ready")

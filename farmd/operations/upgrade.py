@@ -11,16 +11,14 @@ from pathlib import Path
 from typing import Any
 
 from farmd.base.errors import (
-    DaemonUnreachable,
     KernelError,
-    PeerError,
-    TimedOut,
     reason,
 )
 from farmd.base.files.user_tree import open_file
 from farmd.base.phrases import listed
 from farmd.client import Client
 from farmd.diagnosis import diagnose
+from farmd.diagnosis.sparing import why_needed
 from farmd.findings.catalogue.operations import (
     NODE_UPGRADE_FAILED,
     NODE_WITHOUT_PACKAGE,
@@ -34,7 +32,8 @@ from farmd.install import package
 from farmd.install.layout import Kind
 from farmd.model.cluster.nodes import SILENT
 from farmd.model.operations import UpgradeOrder
-from farmd.operations.progress import Progress, Steps, done, retry, wait
+from farmd.operations.clients import Clients
+from farmd.operations.progress import UNREACHED, Progress, Steps, done, retry, wait
 from farmd.operations.runner import OperationKind, Run
 
 _PIECE = 512 << 10
@@ -44,7 +43,7 @@ _POLL_S = 0.5
 _START_S = 60.0
 _ANSWER_S = 30.0
 _RENEWAL_S = 300.0
-_AWAY = (DaemonUnreachable, KernelError, PeerError, TimedOut)
+_AWAY = (KernelError, *UNREACHED)
 _DONE, _FAILURES = "done", ("went back", "failed")
 """The codes with which `farmd/install/scripts/upgrade-server` ends. Its state is `CODE` or `CODE: reason`."""
 
@@ -59,20 +58,14 @@ class UpgradeState:
 def upgrade_all(run: Run[UpgradeOrder, UpgradeState]) -> Steps[None]:
     """Upgrade the nodes one at a time, each with the order's package that fits it, unless it has that version.
 
-    Refuses an unhealthy cluster unless the order has `force`. Nodes that are away are skipped, and the local node comes
-    last. The first failure raises FarmError.
+    With the order's `force` it ignores `_why_unfit`, and skips the nodes that are away. The local node comes last. The
+    first failure raises FarmError.
     """
     cluster, offered = run.cluster, _read_packages([Path(file) for file in run.order.files])
 
-    def why_unhealthy() -> str:
-        """Fetch all nodes' statuses, and return why the cluster is not healthy, or ""."""
-        status = cluster.client().status().data
-        health = diagnose(status, cluster.client().other_statuses(status))
-        return "" if health.is_healthy else health.text
-
-    if run.record.cut_offs:  # This node has just booted.
-        yield from wait(lambda: not why_unhealthy(), _RENEWAL_S, what="a healthy cluster", every_s=_POLL_S)
-    if not run.order.force and (cause := why_unhealthy()):
+    if run.record.cut_offs:  # This node may have just booted.
+        yield from wait(lambda: not _why_unfit(cluster), _RENEWAL_S, what="a healthy cluster", every_s=_POLL_S)
+    if not run.order.force and (cause := _why_unfit(cluster)):
         raise UPGRADE_UNHEALTHY.error(cause=cause)
     members = sorted(run.members().values(), key=lambda member: member["self"])  # This server is the last one.
     away = [member["name"] for member in members if member["state"] in SILENT]
@@ -95,6 +88,21 @@ def upgrade_all(run: Run[UpgradeOrder, UpgradeState]) -> Steps[None]:
 
 
 KIND = OperationKind(UpgradeOrder, UpgradeState, upgrade_all, what=lambda _: "upgrade", command="upgrade")
+
+
+def _why_unfit(cluster: Clients) -> str:
+    """Return why the cluster is not healthy if a node is away or could not be spared; otherwise "".
+
+    An upgrade takes no node out, so a healthy cluster of one node is fit.
+    """
+    status = cluster.client().status().data
+    others = cluster.client().other_statuses(status)
+    if (health := diagnose(status, others)).is_healthy:
+        return ""
+    for member in status["members"]:
+        if member["state"] in SILENT or why_needed(status, others, member["name"], goes_down=False):
+            return health.text
+    return ""
 
 
 def _renew_mirrors(clients: Mapping[str, Client]) -> Steps[None]:

@@ -2,7 +2,6 @@
 """Refusals about a release: its archive, its commands, its services, and the operation that deploys it."""
 
 from farmd.base.errors import BadRequest, FarmError, NotFound
-from farmd.findings.catalogue.rolling import ROLL_BUSY
 from farmd.findings.finding import refusal
 
 RELEASE_DOES_NOT_START = refusal(
@@ -56,7 +55,7 @@ ARCHIVE_NOT_UNPACKED = refusal(
 DEPLOY_USAGE = refusal(
     "deploy-usage",
     "deploy",
-    "it takes either DIR or --attach",
+    "it takes either DIR, or one of --attach, --resume and --abort",
     "Name the directory with the new files, or - for a tar or zip archive on stdin",
     raises=BadRequest,
 )
@@ -64,12 +63,8 @@ NO_SUCH_DEPLOYMENT = refusal(
     "no-such-deployment",
     "deployment",
     "{me} has no record of it",
-    "Ask the node where it was begun, with --node. `farmctl history` lists the releases",
+    "Ask another node, with --node. `farmctl history` lists the releases",
     raises=NotFound,
-)
-DEPLOYMENT_RUNS = ROLL_BUSY.variant(
-    text="another deployment is under way",
-    remedy="Follow it with `farmctl deploy --attach`, and try again when it has ended",
 )
 DEPLOYMENT_DIED = refusal(
     "deployment-died",

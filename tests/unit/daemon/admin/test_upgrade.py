@@ -19,7 +19,9 @@ from farmd.base.errors import KernelError
 from farmd.cli.session import Session
 from farmd.daemon.admin import upgrade
 from farmd.daemon.api import server as api
+from farmd.diagnosis import diagnose
 from farmd.findings.catalogue.admin import NOT_INSTALLED_FROM_PACKAGE, PACKAGE_DOES_NOT_FIT
+from farmd.findings.catalogue.backups import BACKUP_OVERDUE
 from farmd.findings.catalogue.install import NOT_A_PACKAGE
 from farmd.findings.catalogue.operations import PACKAGE_MISSING, UPGRADE_UNHEALTHY
 from farmd.findings.catalogue.usage import SEVERAL_PACKAGES
@@ -272,3 +274,16 @@ def test_each_server_gets_its_kind_of_package_or_none_gets_any(tmp_path: Path, m
     upgrade_with([intel, arm])
     wanted = [hashlib.sha256(file.read_bytes()).hexdigest() for file in (intel, arm, intel)]
     assert [server.sha256 for server in servers.values()] == wanted
+
+
+def test_an_overdue_backup_holds_no_upgrade_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    status = farm_status()
+    status["problems"] = [BACKUP_OVERDUE(module="db").as_problem()]
+    assert not diagnose(status, {}).is_healthy
+    server = Server("old")
+    monkeypatch.setattr(server, "status", lambda: SimpleNamespace(data=status))
+    monkeypatch.setattr(Session, "client", lambda _: server)
+
+    upgrade_with([deb(tmp_path / "new.deb")])
+
+    assert server.got == 1
