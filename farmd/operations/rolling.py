@@ -171,15 +171,13 @@ class Roll:
             text = f"{node} keeps its clients of {listed(groups)}, because no other node can take them"
             yield Progress("last-node", text, node, {"groups": groups}, kind="warning")
 
-    def check(
-        self, node: str, within_s: float | None = None, excused: Collection[tuple[str, str]] = (), only: str = ""
-    ) -> Steps[int]:
+    def check(self, node: str, within_s: float | None = None, excused: Collection[tuple[str, str]] = ()) -> Steps[int]:
         """Rerun the checks of `node` until they pass, and return how many pass.
 
         After `within_s` (None: the pace's `check_s`), raises FarmError with a failure's text. `excused` are the
-        (module, check) pairs that may go on failing. With `only`, just that module is checked.
+        (module, check) pairs that may go on failing.
         """
-        outcomes = yield from self._run_checks(node, self._pace.check_s if within_s is None else within_s, only)
+        outcomes = yield from self._run_checks(node, self._pace.check_s if within_s is None else within_s)
         for bad in _failing(outcomes, excused):
             message = printable(bad["said"])
             raise rolling.ROLL_CHECK_FAILED.error(node=node, module=bad["module"], check=bad["check"], said=message)
@@ -214,9 +212,9 @@ class Roll:
         self.leases.ask(node, lambda client: client.order_module(module, verb))
         yield Progress(verb, f"{node}: starts {module} again", node)
 
-    def _run_checks(self, node: str, within_s: float, only: str = "") -> Steps[list[CheckOutcome]]:
+    def _run_checks(self, node: str, within_s: float) -> Steps[list[CheckOutcome]]:
         """Run the checks on `node` until all pass or `within_s` is over, and return the last round's outcomes."""
-        modules = [only] if only else self.leases.held[node]["modules"]
+        modules = self.leases.held[node]["modules"]
         outcomes: list[CheckOutcome] = []
 
         def passes() -> bool:

@@ -121,40 +121,27 @@ class _SecretTrial:
     def _switch(self, node: str, changes: Mapping[str, str | None]) -> Steps[None]:
         """Restart the application on the drained `node` with `changes` to its secrets, and give its clients back.
 
-        The web process comes first, so a value that breaks it never reaches a worker that has only one instance.
+        Raises FarmError if a module fails that did not before. One that a person has stopped stays so.
         """
         leases = self._roll.leases
         leases.ask(node, lambda client: client.try_secrets(self._application, leases.ident, changes))
-        is_well = True
-        for module in self._modules(node):
-            name = module["name"]
-            try:
-                is_running = yield from self._restart(node, module)
-            except FarmError as error:
-                if (node, name) not in self._failing:
-                    raise
-                is_running = False
-                text = f"{node}: {name} fails, as it did before: {error.cause}"
-                yield Progress("failing", text, node, kind="warning")
-            if name == self._application:
-                is_well = is_running
-        if is_well:
+        failed = None
+        try:
+            for module in self._modules(node):
+                if module["wanted"]:  # The restart of the main module includes the jobs module.
+                    yield from restart_on(self._roll, node, module["name"], "restart", self._start_s, is_result=False)
+                    break
+            for module in self._modules(node):
+                if module["trouble"]:
+                    yield from restart_on(self._roll, node, module["name"], "start", self._start_s, is_result=False)
+            clock.sleep(_SETTLE_S)
+            yield from self._roll.check(node)
+        except FarmError as error:
+            if (node, failed := error.values.get("module")) not in self._failing:
+                raise
+            yield Progress("failing", f"{node}: {failed} fails, as it did before: {error.cause}", node, kind="warning")
+        if failed != self._application:
             yield from self._roll.give_back(node)
-
-    def _restart(self, node: str, module: ModuleData) -> Steps[bool]:
-        """Restart `module` on `node` and check it, and return whether it runs there. Raises FarmError if it fails.
-
-        A module that a person has stopped stays so, and a standby has nothing to restart.
-        """
-        name = module["name"]
-        is_standby = name != self._application and module["state"] == "WAIT" and not _has_failed(module)
-        if is_standby or not (module["wanted"] or module["trouble"]):
-            return False
-        verb = "restart" if module["wanted"] else "start"
-        yield from restart_on(self._roll, node, name, verb, self._start_s, is_result=False)
-        clock.sleep(_SETTLE_S)
-        yield from self._roll.check(node, only=name)
-        return True
 
     def _modules(self, node: str) -> list[ModuleData]:
         """Return the status of the application's modules on `node`, its main module first."""
