@@ -52,6 +52,11 @@ class SharedPath:
     application: str = ""
     """The application from a `farm-app.toml` whose releases it holds. Only deployments fill such a path."""
 
+    @property
+    def is_backed_up(self) -> bool:
+        """Whether `shared` in a `[backup]` table includes it. An application's release comes from a deployment."""
+        return self.path.startswith("/") and not self.application
+
 
 def shared_errors(
     shared: Sequence[SharedPath], folder: Path | None, taken: Sequence[tuple[Path, str]] = ()

@@ -31,6 +31,7 @@ from farmd.operations.module_change import require_started, wait_for_module
 from farmd.operations.module_condition import condition
 from farmd.operations.module_remove import refuse_removal, remove_module
 from farmd.operations.progress import Progress, Steps, done, is_restarting, retry, wait
+from farmd.operations.restore import rebuild
 from farmd.operations.runner import OperationKind, Run
 from farmd.operations.sync import sync
 from farmd.revisions import portable
@@ -64,6 +65,8 @@ class FolderOrder:
     accept: tuple[str, ...] = ()
     confirm_s: int = 0
     alone: bool = False
+    restores: tuple[rebuild.FirstRestore, ...] = ()
+    """The new mirror modules that begin with their newest backup."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,6 +106,7 @@ def apply_folder(run: Run[SpooledFolder, ApplyState]) -> Steps[None]:
         yield from _start_again(run)
     everything = (FARM_TOML, *order.changes)
     check_order(cluster, now, order)
+    yield from rebuild.fetch_backups(cluster, _lacking_data(now, order, everything))
     if removed := _modules_to_remove(now, order):
         yield from _commit(cluster, now, order, _parts_that_fit(cluster, now, order, everything))
         check_order(cluster, read_in_force(cluster, farm_toml), order)
@@ -112,6 +116,7 @@ def apply_folder(run: Run[SpooledFolder, ApplyState]) -> Steps[None]:
             yield from map(as_progress, remove_module(_node_with(cluster, now, module), farm_toml, module.name))
         now = read_in_force(cluster, farm_toml)
     yield from _commit(cluster, now, order, everything)
+    yield from rebuild.finish(cluster, order.restores)
     yield done("the folder is in force")
 
 
@@ -229,6 +234,12 @@ def _modules_to_remove(now: InForce, order: FolderOrder) -> list[ModuleConfig]:
     return sorted(modules, key=lambda module: (not module.proxy, bool(module.pair)))
 
 
+def _lacking_data(now: InForce, order: FolderOrder, parts: Collection[str]) -> list[rebuild.FirstRestore]:
+    """Return the restores of `order` whose modules are among `parts`, and have no mirror in the files `now`."""
+    new = set(parts) - {module.name for module in now.config.modules if module.pair}
+    return [first for first in order.restores if first.restore.module in new]
+
+
 def _node_with(cluster: Clients, now: InForce, module: ModuleConfig) -> Clients:
     """Return the clients of a node that has `module`: this one, unless it is a mirror on two others."""
     return cluster.on(module.pair.nodes[0]) if module.pair and now.config.me.name not in module.pair.nodes else cluster
@@ -261,16 +272,22 @@ def _commit(cluster: Clients, now: InForce, order: FolderOrder, parts: Collectio
         mirrored = [module.name for module in now.config.modules if module.pair]
         wanted["first_primaries"] = {name: node for name, node in firsts.items() if name not in mirrored}
         steps = change.apply(cluster, shows_difference=False, confirm_s=order.confirm_s, alone=order.alone, **wanted)
-        yield from map(as_progress, steps)
+        nodes = [node.name for node in now.config.nodes]
+        yield from map(as_progress, rebuild.with_data_in_place(cluster, nodes, _lacking_data(now, order, parts), steps))
         now = read_in_force(cluster, now.config.path)
     for name, first in firsts.items():
         yield from _await_primary(cluster.on(first), name)
+    for node, restored in rebuild.restored_shared_paths(cluster, order.restores).items():
+        in_force = [shared.path for shared in now.config.shared if shared.path in restored]
+        if paths := (yield from unpublished_paths(cluster.on(node), in_force, ANSWER_S)):
+            yield from map(as_progress, sync(cluster.on(node), "publish", paths, accept=["overwrite", *order.accept]))
     started = [module.name for module in now.config.modules if module.name in parts and module.pair is None]
     for name in started if now.config.me in now.config.nodes else ():
         if data := (yield from wait_for_module(cluster, name, is_removed=False, patient=True)):
             require_started(data)
     publisher = cluster.on(None if order.publisher == now.config.me.name else order.publisher)
-    if paths := (yield from unpublished_paths(publisher, [shared.path for shared in now.config.shared], ANSWER_S)):
+    own_paths = [shared.path for shared in now.config.shared if not shared.application]  # Those come by a deployment.
+    if paths := (yield from unpublished_paths(publisher, own_paths, ANSWER_S)):
         yield from map(as_progress, sync(publisher, "publish", paths, accept=list(order.accept)))
     for proxy in (proxy for proxy in order.unproven_proxies if proxy.to.partition(":")[0] in parts):
         plan = partial(cluster.client().plan_module, "proxy", proxy)  # It is refused while nothing listens there.

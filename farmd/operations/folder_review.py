@@ -10,11 +10,12 @@ from pathlib import Path
 from typing import TypeVar
 
 from farmd.base.envelope import envelope
-from farmd.base.errors import Refused
+from farmd.base.errors import FarmError, Refused
 from farmd.base.phrases import listed
 from farmd.config.module.values import PairConfig
-from farmd.findings.catalogue.cluster_folder import FIRST_PRIMARY_LOSES_DATA, FOLDER_NOT_UNDONE
+from farmd.findings.catalogue.cluster_folder import FIRST_DIRECTORY_MISSING, FIRST_PRIMARY_LOSES_DATA, FOLDER_NOT_UNDONE
 from farmd.findings.catalogue.module_commands import MIRROR_PORT_CLOSED
+from farmd.findings.catalogue.restoring import NOTHING_TO_RESTORE, RESTORE_NOT_CONFIRMABLE
 from farmd.model.answers import PlanData
 from farmd.model.module_options import ReadyOptions
 from farmd.operations import apply_folder, follower
@@ -24,6 +25,8 @@ from farmd.operations.clients import Clients
 from farmd.operations.cluster_folder import InForce, StagedFolder, changed_modules, stage_folder
 from farmd.operations.operator import Operator
 from farmd.operations.progress import Progress, Steps, warnings_of
+from farmd.operations.restore import rebuild
+from farmd.operations.restore.module import RestoreOrder
 from farmd.revisions.files import FARM_TOML
 
 T = TypeVar("T")
@@ -41,6 +44,7 @@ class FolderRequest:
     accept: tuple[str, ...] = ()
     confirm_s: int = 0
     alone: bool = False
+    restores: bool = False
 
     def run(self, farm_toml: Path) -> Steps[None]:
         """Check the folder on all nodes, show the difference, ask the operator, and follow its operation.
@@ -51,11 +55,13 @@ class FolderRequest:
         with tempfile.TemporaryDirectory(prefix="farmctl-") as staging:
             staged = stage_folder(self.folder, now, Path(staging), self._plan, prunes=self.prunes)
             order = self._order(now, staged)
-            if difference := (yield from self._check(now, staged, order)):
+            order, unconfirmed = (yield from self._with_restores(now, staged, order)) if self.restores else (order, [])
+            notes = [f"{name} goes back to its newest backup, and its data are set aside" for name in unconfirmed]
+            if difference := "\n\n".join(filter(None, [(yield from self._check(now, staged, order)), *notes])):
                 yield from warnings_of("files", staged.remarks)
                 yield Progress("difference", difference, kind="result")
             if not self.is_dry_run:
-                self._ask(staged, order)
+                self._ask(staged, order, unconfirmed)
         revision, text = now.revision, "the folder is in force" if difference else "nothing to change"
         if self.is_dry_run:
             text = "this is what would change" if difference else "nothing would change"
@@ -68,6 +74,9 @@ class FolderRequest:
                     text = step.text  # It says how long is left.
                 elif step.step != "in-force" and not step.outcome:
                     yield step
+        for name in () if self.is_dry_run else unconfirmed:
+            restore = follower.start(self.cluster, "restore", RestoreOrder(name, farm_toml.absolute()))
+            yield from map(apply_folder.as_progress, restore)
         if kept := [] if self.prunes else staged.lacking:
             remark = f"the folder lacks {listed(kept)}, which the cluster keeps. To remove modules, add --prune"
             yield Progress("kept", remark, values={"modules": kept}, kind="remark")
@@ -92,6 +101,29 @@ class FolderRequest:
         )
         return replace(order, accept=self.accept, confirm_s=self.confirm_s, alone=self.alone)
 
+    def _with_restores(
+        self, now: InForce, staged: StagedFolder, order: FolderOrder
+    ) -> Steps[tuple[FolderOrder, list[str]]]:
+        """Return `order` with a restore for each new mirror, and the mirrors in force whose data nobody has confirmed.
+
+        Raises FarmError if the folder does not say how to restore one of them.
+        """
+        mirrors = [(module, module.pair) for module in staged.config.modules if module.pair]
+        if not any(pair.backup for _, pair in mirrors):
+            raise NOTHING_TO_RESTORE.error()
+        if order.confirm_s:
+            raise RESTORE_NOT_CONFIRMABLE.error()
+        for module, pair in mirrors:
+            if module.name in order.first_primaries and not pair.backup:
+                text = f"{module.name} has no [backup] table, so it begins with the data that {pair.nodes[0]} has now"
+                yield Progress("restore", text, kind="warning")
+        known, publisher = [shared.path for shared in now.config.shared], self.cluster.on(order.publisher)
+        unpublished = yield from apply_folder.unpublished_paths(publisher, known, apply_folder.ANSWER_S)
+        unpublished += [shared.path for shared in staged.config.shared if shared.path not in known]
+        restores = rebuild.plan_restores(staged.config, order.first_primaries, unpublished)
+        older = [module for module, _ in mirrors if module.name not in (*order.first_primaries, *staged.lacking)]
+        return replace(order, restores=tuple(restores)), rebuild.unconfirmed_mirrors(self.cluster, older)
+
     def _check(self, now: InForce, staged: StagedFolder, order: FolderOrder) -> Steps[str]:
         """Have all nodes check `order`, and return what it changes and disturbs; "" if nothing. Raises FarmError."""
         if order.confirm_s and order.removes:
@@ -105,14 +137,20 @@ class FolderRequest:
                     parts.append(self._examine_mirror(module.name, module.pair))
             apply_folder.check_order(self.cluster, now, order)
         publisher = self.cluster.on(None if order.publisher == now.config.me.name else order.publisher)
-        shared = [shared.path for shared in staged.config.shared]
+        shared = [shared.path for shared in staged.config.shared if not shared.application]
         known_within_s = apply_folder.ANSWER_S if staged.files == now.files else 0
         if paths := (yield from apply_folder.unpublished_paths(publisher, shared, known_within_s)):
-            parts.append(f"{order.publisher} publishes the first version of {listed(paths)}")
+            restored = [path for first in order.restores for path in first.job.shared_paths]
+            if restored:
+                parts.append(f"The first version of {listed(restored)} comes from the backup")
+            if paths := [path for path in paths if path not in restored]:
+                parts.append(f"{order.publisher} publishes the first version of {listed(paths)}")
         return "\n\n".join(filter(None, parts))
 
-    def _ask(self, staged: StagedFolder, order: FolderOrder) -> None:
-        """Ask the operator all that `order` needs: consent to its removals, and to the ports of its modules."""
+    def _ask(self, staged: StagedFolder, order: FolderOrder, unconfirmed: list[str]) -> None:
+        """Ask for consent to the removals and ports of `order`, and to restore the modules `unconfirmed`."""
+        if unconfirmed and self.operator.is_present and not self.operator.yes:
+            self.operator.agree(f"This replaces the data of {listed(unconfirmed)} with the newest backup. Go on?")
         if order.removes and self.operator.is_present and not self.operator.yes:
             self.operator.agree(f"This stops and removes {listed(order.removes)}, as `module remove` does. Go on?")
         for name in order.changes:
@@ -139,10 +177,22 @@ class FolderRequest:
         """
         first, standby = pair.nodes
         client = self.cluster.on(first).client()
-        examination = self._with_open_ports(lambda: client.examine_mirror(pair.directories, standby, pair.port).data)
+        is_restored = self.restores and pair.backup is not None
+        directories = list(pair.directories)
+        while True:
+            try:
+                examination = self._with_open_ports(lambda: client.examine_mirror(directories, standby, pair.port).data)
+                break
+            except FarmError as error:
+                if not (is_restored and FIRST_DIRECTORY_MISSING.matches(error)):
+                    raise
+                directories.remove(error.values["path"])  # The backup brings it.
         if examination["loses"]:
             raise FIRST_PRIMARY_LOSES_DATA.error(module=name, first=first, cause=examination["loses"])
         note = f"{first} becomes the first primary of {name}. {examination['note']}"
+        if is_restored:
+            return f"{first} sets its files of {name} aside, and restores the newest backup. Then {note}"
         if pair.backup:
-            note += f". It makes no backup until its data are in place and you run `farmctl recover --restored {name}`"
+            note += ". To begin with its newest backup, add --restore. Otherwise it makes no backup until you run "
+            note += f"`farmctl recover --restored {name}`"
         return note

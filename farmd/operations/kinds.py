@@ -16,6 +16,7 @@ KINDS = {
     "patch": "farmd.operations.patch",
     "remove": "farmd.operations.members",
     "restart": "farmd.operations.module_roll:RESTART",
+    "restore": "farmd.operations.restore.module",
     "roll": "farmd.operations.module_roll:ROLL",
     "secret": "farmd.operations.secret_change",
     "upgrade": "farmd.operations.upgrade",

@@ -61,6 +61,9 @@ def apply(
         ),
     ] = None,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="DIR: do not ask, and open ports in the firewalls")] = False,
+    restore: Annotated[
+        bool, typer.Option("--restore", help="DIR: each new database begins with its newest backup")
+    ] = False,
     attach: AttachOption = False,
     resume: ResumeOption = False,
     abort: AbortOption = False,
@@ -77,7 +80,7 @@ def apply(
     if steered(session, "apply", attach, resume, abort, has_order=file is not None or dry_run):
         return
     is_folder = file is not None and file.is_dir()
-    if session.node if is_folder else prune or accept:
+    if session.node if is_folder else prune or accept or restore:
         raise FOLDER_USAGE.error()
     if file is not None and is_folder:
         from farmd.cli.module.install import terminal_operator
@@ -85,7 +88,7 @@ def apply(
         from farmd.operations.folder_review import FolderRequest
 
         cluster, operator = session.patient(ANSWER_S), terminal_operator(session, yes)
-        request = FolderRequest(cluster, operator, file, dry_run, prune, tuple(accept or ()), confirm, alone)
+        request = FolderRequest(cluster, operator, file, dry_run, prune, tuple(accept or ()), confirm, alone, restore)
         session.follow(request.run(config))
     elif dry_run:
         _show_difference(session, file)

@@ -118,8 +118,8 @@ class StandbyTrial(Controller):
         hold_mark = supervisor.first_mark.with_name(memory.BACKUPS_HELD)
         if settings := config.pair.backup:
             peer = config.pair.nodes[2 - mirror.node]
-            held = [shared.path for shared in cluster.shared if not shared.nodes or cluster.me.name in shared.nodes]
-            paths = tuple(str(cluster.path.absolute().parent / path) for path in held)
+            held = [shared for shared in cluster.shared if not shared.nodes or cluster.me.name in shared.nodes]
+            paths = tuple(shared.path for shared in held if shared.is_backed_up)
             self.backups = ModuleBackups(config.name, settings, folder, hold_mark, nodes, peer, emit, paths)
         else:
             StateFile(folder / RECORD_FILE, None).try_remove()

@@ -40,7 +40,7 @@ def plan_restores(config: FarmConfig, new_mirrors: Collection[str], unpublished:
     not say how to restore.
     """
     restores = []
-    left = [shared for shared in config.shared if shared.path in unpublished and shared.path.startswith("/")]
+    left = [shared for shared in config.shared if shared.path in unpublished and shared.is_backed_up]
     for module in config.modules:
         if module.name not in new_mirrors or module.pair is None or module.pair.backup is None:
             continue
