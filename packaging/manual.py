@@ -55,6 +55,7 @@ def main() -> None:
             "farmd.8": _farmd(),
             "farm.toml.5": _file_format("farm.toml", "configuration of a farmd cluster"),
             "module.toml.5": _file_format("website/web/module.toml", "an application that farmd starts and checks"),
+            "farm-app.toml.5": _file_format("application/farm-app.toml", "an application that farmctl deploys"),
         }
         for name, text in pages.items():
             others = [f"\\fB{other[:-2]}\\fR({other[-1]})" for other in pages if other != name]

@@ -14,6 +14,7 @@ nav:
       - how-to/sync-files.md
       - how-to/deploy.md
       - how-to/proxy.md
+      - how-to/application.md
       - how-to/django.md
       - how-to/wordpress.md
       - how-to/caddy.md

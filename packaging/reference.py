@@ -24,6 +24,7 @@ from farmd.base.manual import title_of, topics
 from farmd.cli.command_line import build_app
 from farmd.cli.command_table import ALIASES
 from farmd.cli.errors import exit_code_table
+from farmd.config.app import schema as app_schema
 from farmd.config.durations import duration_text
 from farmd.config.farm import schema as farm_schema
 from farmd.config.farm.values import MAX_VOTERS
@@ -45,6 +46,7 @@ _WORDS = tomllib.loads(Path(__file__).with_suffix(".toml").read_text())
 _SHAPES: dict[str, type[farm_schema.Table]] = {
     "farm.toml": farm_schema.FarmFile,
     "module.toml": module_schema.ModuleFile,
+    "farm-app.toml": app_schema.AppFile,
     "mirror.toml": mirror_schema.MirrorFile,
 }
 # The shapes of mirror.toml leave the defaults to these classes.
@@ -111,8 +113,8 @@ def sections(file: str) -> Iterator[Section]:
     shape = _SHAPES[file]
     yield Section("", " ".join((shape.__doc__ or "").split()), _keys_of(file, shape))
     for name, table in farm_schema.tables_of(shape).items():
-        is_array = get_origin(shape.model_fields[name].annotation) is list
-        header = f"[[{name}]]" if is_array else f"[{name}]"
+        headers: dict[object, str] = {list: f"[[{name}]]", dict: f"[{name}.NAME]"}
+        header = headers.get(get_origin(shape.model_fields[name].annotation), f"[{name}]")
         yield Section(header, _help_texts(shape).get(name, ""), _keys_of(file, table))
 
 
@@ -161,7 +163,7 @@ def _default(file: str, table: type[farm_schema.Table], name: str) -> str:
     if value in (None, MISSING, "", [], (), {}):
         return "none"
     if isinstance(value, float):
-        return f'`"{duration_text(value)}"`' if file == "module.toml" else f"`{value:g}`"
+        return f'`"{duration_text(value)}"`' if file in ("module.toml", "farm-app.toml") else f"`{value:g}`"
     return f"`{json.dumps(value)}`"
 
 

@@ -18,6 +18,7 @@ import typer
 from pydantic import BaseModel
 
 from farmd.cli.command_line import build_app
+from farmd.config.app.schema import AppFile
 from farmd.config.farm.schema import FarmFile
 from farmd.config.mirror.schema import MirrorFile
 from farmd.config.module.schema import ModuleFile
@@ -102,7 +103,8 @@ def names(*, with_imported: bool) -> set[str]:
     """`with_imported`: also the Python names that a public module only imports, as it does for an alias."""
     found = {*commands(), *literals(), *python_names(with_imported=with_imported)}
     found.update(f"finding {code}" for code in kinds_by_code())
-    for file, shape in (("farm.toml", FarmFile), ("module.toml", ModuleFile), ("mirror.toml", MirrorFile)):
+    shapes = {"farm.toml": FarmFile, "module.toml": ModuleFile, "farm-app.toml": AppFile, "mirror.toml": MirrorFile}
+    for file, shape in shapes.items():
         found.update(settings(shape, f"setting {file} "))
     return found
 
