@@ -108,6 +108,7 @@ COMMANDS = {
     "module restart": Listed("module.commands", "nginx", "module"),
     "module roll": Listed("module.commands", "nginx update --restart", "module"),
     "module run": Listed("module.run", "shop -- venv/bin/python manage.py shell", "module"),
+    "module secret": Listed("module.secret", "shop --env-file shop.env", "module"),
     "module pause": Listed("module.commands", "postgresql", "module"),
     "module resume": Listed("module.commands", "postgresql", "module"),
     "module boot": Listed("module.commands", "nginx off", "module"),
