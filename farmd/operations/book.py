@@ -63,8 +63,9 @@ class OperationBook:
         return OperationRecord(f"{begun_ms:015}", inherited=inherited, deadline_s=now_s + STEP_S, **fields)
 
     def lock(self, record: OperationRecord, holders: Iterable[OperationRecord], now_s: float) -> None:
-        """Give this node's lock to the run of `record`, and end each running operation whose leader is lost.
+        """Give this node's lock to the run of `record`, and end the operations that it displaces.
 
+        Those are each running one whose leader is lost, and each earlier one of its kind, which it replaces for good.
         `holders` are the records for which `holds_lock` is true. Raises Refused if another operation is among them, or
         another node has begun that run of the same operation.
         """
@@ -74,10 +75,13 @@ class OperationBook:
         known = self._records.get(record.ident, record)
         if known.run > record.run or (known.run == record.run and known.leader != record.leader):
             raise error_about(known, runner.OPERATION_TAKEN_OVER)
-        for lost in self.records:
-            if lost.is_running and lost.ident != record.ident:
-                # The next run number outranks whatever its leader saves behind a broken link.
-                self.merge(replace(ended(lost, f"{lost.leader} was lost", now_s), run=lost.run + 1))
+        for other in self.records:
+            # The next run number outranks whatever that operation's leader saves behind a broken link.
+            displaced = replace(other, run=other.run + other.is_running)
+            if other.is_open and other.kind == record.kind and other.ident < record.ident:
+                self.merge(ended(replace(displaced, state={}), "a later one has replaced it", now_s))
+            elif other.is_running and other.ident != record.ident:
+                self.merge(ended(displaced, f"{other.leader} was lost", now_s))
         self.merge(record)
 
     def save(self, record: OperationRecord) -> OperationRecord:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The files in which an operation that runs in a unit of its own leaves its progress.
+"""The log of a planned operation: the files in which its process leaves its progress.
 
 The output has the lines for people, and any traceback. The steps lie beside it, as one JSON object a line. The
 operation holds a lock on them for as long as it lives.
@@ -55,20 +55,15 @@ def as_line(progress: Progress) -> str:
     return json.dumps(step) + "\n"
 
 
-def as_progress(step: StepData) -> Progress:
-    """Convert a parsed line of the steps file back to a `Progress`. The inverse of `as_line`."""
-    kind, outcome = cast(Any, step.get("kind", "progress")), cast(Any, step["outcome"])
-    text = step.get("plain", step["text"])
-    return Progress(step["step"], text, step["node"], step["values"], outcome, kind, step.get("answer"))
-
-
 def replay(step: StepData) -> Progress:
     """Return a recorded `step` as progress, or raise the error or interrupt with which it ended the operation."""
     if step["step"] == INTERRUPTED:
         raise KeyboardInterrupt
     if step["outcome"] == "error":
         raise error_from(step["values"])
-    return as_progress(step)
+    kind, outcome = cast(Any, step.get("kind", "progress")), cast(Any, step["outcome"])
+    text = step.get("plain", step["text"])
+    return Progress(step["step"], text, step["node"], step["values"], outcome, kind, step.get("answer"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +82,7 @@ class OperationLog:
                 steps.append(json.loads(line))
         text = text_in(output)  # It is written first, so it is read last.
         # A step that the output lacks is from an earlier run: this one has not begun to write yet.
-        return cls(text, steps if all(step["text"] in text for step in steps) else [])
+        return cls(text, steps if all(step["text"] in text for step in steps[-1:]) else [])
 
     @property
     def end(self) -> StepData | None:

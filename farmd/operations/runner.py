@@ -120,11 +120,11 @@ def conduct(
     except FarmError as error:
         text = paragraph(error.subject, error.cause, error.next_step)
         last = Progress("error", text, values=error_data(error), outcome="error", kind="remark")
-        failure = error.cause
+        failure = error.cause.encode(errors="replace").decode()  # The API takes no file name that is no UTF-8.
     except KeyboardInterrupt:
         failure = "it was aborted" if keeper.record.request == "abort" else "it was cancelled"
         last = Progress(INTERRUPTED, failure, outcome="error", kind="remark")
-    if failure:
+    if last.outcome == "error":
         phase = OperationPhase.STOPPED if keeper.state_data() else OperationPhase.FAILED
     with suppress(FarmError), uninterrupted():  # After an error, farmd takes the end from the log.
         keeper.save(_RESTART_S, phase=phase, failure=failure, deadline_s=clock.wall_s(), awaits_reboot=False)

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from typing import Annotated, Any
 
@@ -93,6 +94,7 @@ def restart(
     if session.node != ALL:
         _send_module_command(session, module, "stopstart" if full else "restart", "Ready", wait)
     elif wait:
+        wait = min(wait, sys.maxsize)  # JSON has no infinity.
         order = ModuleRollOrder(module, stopstart=full, within_seconds=within, check_timeout_seconds=wait, force=force)
         session.follow(follower.start(session.on(None), "restart", order))
     else:

@@ -7,6 +7,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import time
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import AbstractAsyncContextManager, suppress
@@ -182,11 +183,8 @@ class Operations(Controller):
         until_s = time.monotonic() + _WAIT_S
         while (record := self._find(name)).leader == self._me:
             log = await asyncio.to_thread(OperationLog.read, self.log_of(record))
-            if (
-                (steps := log.steps[after if run == record.run else 0 :])
-                or time.monotonic() > until_s
-                or run != record.run
-            ):
+            steps = log.steps[after if run == record.run else 0 :]
+            if steps or run != record.run or time.monotonic() > until_s:
                 return OperationProgress(record=to_json(record), holds_lock=self._has_lock(record), steps=steps)
             await asyncio.sleep(_POLL_S)
         return self._answer(record)
@@ -434,6 +432,7 @@ def _read_order(kind: str, data: Mapping[str, Any]) -> object:
     try:
         if unknown := data.keys() - {field.name for field in fields(shape)}:
             raise ValueError(f"it has no field {min(unknown)}")
+        json.dumps(data, allow_nan=False)  # No answer could hold such a record.
         return from_json(shape, data, is_strict=True)
     except (LookupError, TypeError, ValueError) as error:
         raise runner.BAD_OPERATION.error(cause=f"its order is malformed: {error}") from error

@@ -190,6 +190,7 @@ async def test_a_stopped_operation_outlasts_one_of_another_kind_and_following_st
         {"kind": "restart", "order": {}},
         {"kind": "restart", "order": {"module": 3}},
         {"kind": "restart", "order": {"module": "web", "script_": ""}},
+        {"kind": "restart", "order": {"module": "web", "check_timeout_seconds": float("inf")}},
         {"kind": "deploy", "order": {"canary_percent": 90}},
     ],
 )
@@ -209,3 +210,15 @@ async def test_the_log_of_a_deployment_by_the_last_release_still_opens(nodes):
     shown = {"deployment": "001790000000000", "steps": [step], "is_running": False}
     assert (await a.ask("GET", "/v1/deployments/latest")).data == shown
     assert (await a.ask("GET", "/v1/operations/deploy")).data["steps"] == [step]
+
+
+async def test_a_node_that_was_away_learns_that_its_stopped_operation_is_replaced(nodes):
+    a, b, _ = nodes
+    await a.ask("POST", "/v1/operations", RESTART)
+    await a.save(state={"finished": ["b"]}, phase=OperationPhase.STOPPED, failure="it is wet")
+    a.is_up = False
+    await b.ask("POST", "/v1/operations", RESTART)
+    assert b.record.inherited == {"finished": ["b"]}
+    await b.save(phase=OperationPhase.DONE)
+    a.boot()
+    assert await a.codes() == []
