@@ -187,3 +187,14 @@ def test_the_table_is_written_as_it_was_read(tmp_path):
 def test_wrong_settings_are_named(tmp_path, text, cause):
     with pytest.raises(ConfigError, match=cause):
         parse_module(text, tmp_path / "db/module.toml")
+
+
+def test_a_backup_that_is_asked_for_is_made_once_though_none_is_due(pair):
+    standby = pair.nodes["standby"]
+    pair.run(1)
+    standby.ask()
+    assert (standby.data["asked"], standby.data["answers"]) == (True, 0)
+
+    assert pair.run(1) == ["13:00"]
+
+    assert (standby.data["asked"], standby.data["answers"]) == (False, 1)
