@@ -502,12 +502,17 @@ class Client:
             if user.get("application") == application:
                 self.remove_user(user["name"])
 
-    def upload_release(self, application: str, archive: IO[bytes], note: str = "") -> Answer[UploadedDeploymentData]:
-        """Upload the whole file `archive`, and begin to deploy it as `application`. This needs a client with a URL."""
+    def upload_release(
+        self, application: str, archive: IO[bytes], **options: str | int
+    ) -> Answer[UploadedDeploymentData]:
+        """Upload the whole file `archive`, and begin to deploy it as `application`. This needs a client with a URL.
+
+        `options` are `note`, `canary_percent`, `canary_seconds` and `check_timeout_seconds`.
+        """
         path, size = application_path(application), archive.seek(0, os.SEEK_END)
         self._call("GET", f"{path}/upload?bytes={size}", "Operation")  # A refusal would come only after the upload.
         archive.seek(0)
-        target, headers = f"{path}/deployments?{urlencode({'note': note})}", {"Content-Length": str(size)}
+        target, headers = f"{path}/deployments?{urlencode(options)}", {"Content-Length": str(size)}
         assert self._https is not None
         answer = self._https.exchange("POST", target, headers | {"Accept": "application/json"}, archive, _UPLOAD_S)
         return read_answer(*answer, self._https.url, "UploadedDeployment")

@@ -13,7 +13,9 @@ from farmd.base.places import DEFAULT_CONFIG
 from farmd.base.terminal import printable
 from farmd.cli.cluster.firewall import offer_for_module
 from farmd.cli.output import print_note
+from farmd.cli.remote_deploy import deploy_remotely
 from farmd.cli.session import Session
+from farmd.client import Client
 from farmd.config.app.reader import parse_app, read_app_text
 from farmd.config.app.values import APP_FILE
 from farmd.findings.catalogue.applications import APPLICATION_OPTION_UNFIT, BAD_APPLICATION_VIP
@@ -26,11 +28,14 @@ from farmd.operations.apps.working_copy import commit_note, copy_release
 _KIND = "application"
 
 
-def deploy_application(session: Session, release: ReleaseOrder, vip: str, *, dry_run: bool, yes: bool) -> None:
+def deploy_application(
+    session: Session, release: ReleaseOrder, vip: str, *, dry_run: bool, yes: bool, remote: Client | None = None
+) -> None:
     """Deploy the application in the folder `release.source`, and print the progress. Raises FarmError.
 
     A folder that `release.is_unpacked` is deleted in any case. `vip` is for a new proxy. With `dry_run`, only show what
-    would be made. With `yes`, ports are opened in the firewalls without asking.
+    would be made. With `yes`, ports are opened in the firewalls without asking. With `remote`, the release is
+    uploaded to that node.
     """
     folder = Path(release.source)
     with ExitStack() as cleanup:
@@ -47,6 +52,9 @@ def deploy_application(session: Session, release: ReleaseOrder, vip: str, *, dry
                 print_note(f"the release leaves out {printable(some_of(copied.left_out))}")
             note = release.note or commit_note(folder)
             release = replace(release, source=str(copied.folder), note=note, is_unpacked=True)
+        if remote is not None:
+            session.follow(deploy_remotely(remote, app.name, release))
+            return
         if dry_run:
             session.follow(show_plan(session, plan_release(session, text, path, vip), release.source))
             return

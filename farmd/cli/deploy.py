@@ -72,6 +72,18 @@ def deploy(
         str, typer.Option("--vip", metavar="ADDRESS", help="For the proxy of a first application", show_default=False)
     ] = "",
     yes: FirewallYes = False,
+    url: Annotated[
+        str | None,
+        typer.Option("--url", metavar="URL", help="Upload the application to this node  [env: FARMCTL_URL]"),
+    ] = None,
+    token_file: Annotated[
+        Path | None,
+        typer.Option("--token-file", metavar="FILE", help="Has the token for --url  [default: $FARMCTL_TOKEN]"),
+    ] = None,
+    ca_file: Annotated[
+        Path | None,
+        typer.Option("--ca-file", metavar="FILE", help="The cluster's ca.pem, for --url  [env: FARMCTL_CA_FILE]"),
+    ] = None,
     attach: AttachOption = False,
     resume: ResumeOption = False,
     abort: AbortOption = False,
@@ -87,6 +99,15 @@ def deploy(
     """
     if (attach or resume or abort) == (directory is not None):
         raise DEPLOY_USAGE.error()
+    remote = None
+    if url := url or os.environ.get("FARMCTL_URL"):
+        from farmd.cli.remote_deploy import remote_client
+
+        local_options = {"--to": to, "--accept": accept, "--dry-run": dry_run, "--force": force, "--vip": vip}
+        local_options |= {"--within": within != DRAIN_S, "--attach": attach, "--resume": resume, "--abort": abort}
+        for option in filter(local_options.get, local_options):
+            raise APPLICATION_OPTION_UNFIT.error(option=option, cause="it works only on a node, and not with a URL")
+        remote = remote_client(url, token_file, ca_file)
     if directory is None:
         steered(session, _latest_kind(session), attach, resume, abort)
         return
@@ -97,7 +118,7 @@ def deploy(
         source = _unpack_stdin()
     else:
         source = _real_folder(directory)
-    is_application = target is None and os.path.lexists(Path(source, APP_FILE))
+    is_application = remote is not None or (target is None and os.path.lexists(Path(source, APP_FILE)))
     if check_timeout is None:
         check_timeout = APP_CHECK_S if is_application else CHECK_S
     order = ReleaseOrder(
@@ -115,7 +136,7 @@ def deploy(
     if is_application:
         from farmd.cli.application import deploy_application
 
-        deploy_application(session, order, vip, dry_run=dry_run, yes=yes)
+        deploy_application(session, order, vip, dry_run=dry_run, yes=yes, remote=remote)
         return
     with ExitStack() as unpacked:
         if is_unpacked:

@@ -35,6 +35,7 @@ from farmd.daemon.admin.patching import Patching
 from farmd.daemon.admin.scheduler import Scheduler
 from farmd.daemon.admin.support import SupportRoutes
 from farmd.daemon.admin.upgrade import PackageUpgrade
+from farmd.daemon.admin.uploads import Uploads
 from farmd.daemon.admin.users import Users
 from farmd.daemon.changes.coordinator import ChangeCoordinator
 from farmd.daemon.changes.files import reloaded_files
@@ -173,6 +174,7 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
     operations = Operations(config, daemon.launcher, nodes, daemon.heard, coordinator.between_changes, daemon.emit)
     coordinator.refuse_during_operation = operations.refuse_change
     daemon.add(operations)
+    daemon.add(Uploads(config.state_dir, config.me.name, operations))
     daemon.add(ErrandRoutes(config, daemon.launcher, operations))
     daemon.add(PackageUpgrade(config.state_dir, operations, daemon.emit))
     daemon.add(Patching(config, daemon.launcher, operations))

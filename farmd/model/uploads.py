@@ -9,6 +9,8 @@ from farmd.model.answers import StepData
 
 UPLOAD_BYTES = 1 << 30
 UPLOAD_S = 900.0
+UPLOAD_OPTIONS = {"canary_percent": (0, 50), "canary_seconds": (1, 900), "check_timeout_seconds": (0, 900)}
+"""The numbers of a `ReleaseOrder` that an upload may choose, each with its least and greatest value."""
 
 
 class UploadedDeploymentData(TypedDict):

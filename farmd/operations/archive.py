@@ -31,14 +31,14 @@ _APPLE_DOUBLE = b"\x00\x05\x16\x07"
 """Begins the file `._NAME`, in which macOS archives the extended attributes of NAME."""
 
 
-def unpack(stream: IO[bytes]) -> tuple[Path, str]:
-    """Unpack a release's archive from `stream` into a temporary folder. Raises FarmError.
+def unpack(stream: IO[bytes], above: Path | None = None) -> tuple[Path, str]:
+    """Unpack a release's archive from `stream` into a temporary folder, in `above` if given. Raises FarmError.
 
     Return the release's folder, for `remove_unpacked`, and the name that this folder has in the archive, or "".
 
     `tar c build` begins with the folder that holds all the rest. That is the release, as with `tar -C build -c .`.
     """
-    top = make_private_folder()
+    top = make_private_folder(above)
     try:
         (files := top / "files").mkdir()
         with closing(read_entries(stream, top)) as entries:
@@ -51,9 +51,9 @@ def unpack(stream: IO[bytes]) -> tuple[Path, str]:
     return files / inner, inner
 
 
-def make_private_folder() -> Path:
+def make_private_folder(above: Path | None = None) -> Path:
     """Make a temporary folder for a release, which `remove_unpacked` deletes by any path below it. Raises FarmError."""
-    above = os.environ.get("TMPDIR") or "/var/tmp"  # /tmp may be in memory.
+    above = above or Path(os.environ.get("TMPDIR") or "/var/tmp")  # /tmp may be in memory.
     try:
         return Path(tempfile.mkdtemp(prefix=_PREFIX, dir=above)).resolve()
     except OSError as error:

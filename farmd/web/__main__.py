@@ -9,6 +9,7 @@ import math
 import signal
 import socket
 from email.utils import formatdate
+from functools import partial
 from pathlib import Path
 
 from starlette.applications import Starlette
@@ -26,6 +27,7 @@ from farmd.base.service_manager import feed_watchdog
 from farmd.base.shared import SharedAnswer
 from farmd.client import network_socket
 from farmd.config.farm.values import API_PORT, MOST_SLACK
+from farmd.web import uploads
 from farmd.web.certificate import ShownCertificates
 from farmd.web.forwarding import Farmd
 
@@ -43,7 +45,11 @@ def build(folder: Path, farmd: Farmd) -> Starlette:
         # A joining server compares `Date` with its clock: passes and certificates depend on the time.
         return PlainTextResponse((folder / AUTHORITY).read_text(), headers={"Date": formatdate(usegmt=True)})
 
-    api = [Route("/v1/authority", authority), Route("/v1/{path:path}", farmd.pass_on, methods=_METHODS)]
+    api = [
+        Route("/v1/authority", authority),
+        Route(uploads.PATH, partial(uploads.pass_upload, farmd), methods=["POST"]),
+        Route("/v1/{path:path}", farmd.pass_on, methods=_METHODS),
+    ]
     app = Starlette(routes=api)
     app.router.default = _console(farmd)
     return app

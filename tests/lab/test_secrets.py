@@ -23,6 +23,7 @@ from farmd.base.privacy import HIDDEN
 from farmd.client import Client
 from farmd.console.pages import PAGES
 from farmd.console.visit import COOKIE
+from farmd.findings.catalogue.accounts import TOKEN_ONLY_DEPLOYS
 from farmd.lab import netns
 from farmd.lab.plan import VIP
 from tests.lab.reloads import file_of, rewrite
@@ -99,7 +100,7 @@ class Cluster:
 
     def __init__(self, farm, mails):
         self.farm, self.mails = farm, mails
-        self.sessions = {}
+        self.sessions, self.outputs = {}, []
 
     def ask(self, role, path, method="GET", body=None, port=4807):
         """Return the text of the answer to a person with this role; None is a stranger."""
@@ -132,6 +133,8 @@ class Cluster:
         stories = [story["id"] for story in self.data("admin", "/v1/stories")["stories"]][:3]
         values = {
             "module": MODULES,
+            "application": ["wiki"],
+            "operation": ["secret"],
             "name": [*MODULES, "node1", *stories],
             "story": stories,
             "member": ["node2"],
@@ -183,6 +186,7 @@ def add_markers(cluster, tables):
     (folder / "site/page").touch()
     must(farm, "node1", "apply", "--yes")
     farm.wait("the path is published", lambda: not farmctl(farm, "node1", "sync").returncode, seconds=120)
+    set_secrets(cluster)
     (folder / "site/bad").touch()
     cluster.sync_job = api.begin_sync().data["job"]
     cluster.ask(None, "/v1/sessions", "POST", {"name": "SECRET_of_name", "password": "SECRET_of_password"})
@@ -191,6 +195,56 @@ def add_markers(cluster, tables):
     farm.wait("a mail has a hidden cause", lambda: any(HIDDEN in mail for mail in cluster.mails), seconds=180)
     with suppress(TimedOut):  # The first test names what is missing.
         farm.wait("all commands have run", lambda: cluster.quoted_to_admin() >= QUOTED, seconds=60)
+
+
+def set_secrets(cluster):
+    """Give an application that is not deployed two secrets, of which one had another value before."""
+    env_file = home(cluster.farm, "node1") / "wiki.env"
+    for text in ("KEY=SECRET_of_app_before", "KEY=SECRET_of_app_now\nOTHER=SECRET_of_app_other"):
+        env_file.write_text(text)
+        cluster.outputs.append(farmctl(cluster.farm, "node1", "module", "secret", "wiki", "--env-file", str(env_file)))
+        assert cluster.outputs[-1].returncode == 0, cluster.outputs[-1].stderr
+    env_file.write_text("KEY='SECRET_of_app_unclosed")
+    cluster.outputs.append(farmctl(cluster.farm, "node1", "module", "secret", "wiki", "--env-file", str(env_file)))
+    cluster.outputs.append(farmctl(cluster.farm, "node1", "module", "secret", "wiki", "KEY=SECRET_of_app_argument"))
+    env_file.unlink()
+
+
+def test_an_applications_secrets_are_in_two_private_files_and_in_nothing_that_an_administrator_is_shown(cluster):
+    farm = cluster.farm
+    assert must(farm, "node2", "module", "secret", "wiki").split() == ["KEY", "OTHER"]
+    assert [done.returncode != 0 for done in cluster.outputs] == [False, False, True, True]
+    texts = [done.stdout + done.stderr for done in cluster.outputs]
+    texts += [must(farm, "node1", *words.split()) for words in ("history", "events", "--json events")]
+    texts += [cluster.ask("admin", f"/v1/{path}") for path in ("status", "operations/secret", "configuration")]
+    must(farm, "node1", "cluster", "export", str(home(farm, "node1") / "exported"))
+
+    assert "SECRET_of_app" not in "".join(texts)
+    for node in NODES:
+        files = [file for file in home(farm, node).rglob("*") if file.is_file()]
+        holders = {file: file.stat().st_mode & 0o777 for file in files if b"SECRET_of_app" in file.read_bytes()}
+        assert {file.name: mode for file, mode in holders.items()} == {"secrets.json": 0o600, "wiki.env": 0o600}
+        assert not any("SECRET_of_app_before" in file.read_text() for file in holders)
+
+
+def test_an_applications_token_is_refused_on_every_route_but_its_own_uploads(cluster):
+    printed = must(cluster.farm, "node2", "user", "token", "ci", "--app", "wiki", "--expires", "1h")
+    cluster.sessions["ci"] = printed.split()[-1]
+    routes = json.loads(cluster.ask(None, "/v1/openapi"))["paths"]
+    admitted = set()
+    for pattern, methods in routes.items():
+        for method, application in itertools.product(methods, ("wiki", "shop")):
+            path = cluster.paths_for(pattern.replace("{application}", application))[0]
+            if cluster.data("ci", quote(path, safe="/?="), method.upper()).get("finding") != TOKEN_ONLY_DEPLOYS.code:
+                admitted.add(f"{method} {path}")
+
+    assert len(routes) > 100
+    wiki = "/v1/applications/wiki"
+    assert admitted == {f"get {wiki}/upload", f"post {wiki}/deployments", f"get {wiki}/deployments/1"}
+    assert TOKEN_ONLY_DEPLOYS.code in cluster.ask("ci", f"/v1/nodes/node2{wiki.removeprefix('/v1')}/upload?bytes=1")
+    for pattern, _, _ in PAGES:
+        path = cluster.paths_for(pattern)[0]
+        assert "node2" not in cluster.ask("ci", path).replace(path, "") or "node2" in cluster.ask(None, path), path
 
 
 def test_an_administrator_gets_each_cause(cluster):

@@ -69,16 +69,12 @@ class HttpLine:
             # latin-1 keeps every byte: an unauthenticated client's header may have any.
             values = [(name.encode(), value.encode("latin-1")) for name, value in fields.items()]
             request = h11.Request(method=method, target=target, headers=values)
-            unsent = http.send(request)
             if isinstance(body, bytes):
-                unsent += http.send(h11.Data(data=body))
+                self._writer.write(http.send(request) + http.send(h11.Data(data=body)) + http.send(h11.EndOfMessage()))
+                await self._writer.drain()
             else:
-                async for piece in body:
-                    self._writer.write(unsent + http.send(h11.Data(data=piece)))
-                    unsent = b""
-                    await self._writer.drain()
-            self._writer.write(unsent + http.send(h11.EndOfMessage()))
-            await self._writer.drain()
+                self._writer.write(http.send(request))
+                await self._send_pieces(body)
             status, received = 0, bytearray()
             location = b""
             while True:
@@ -100,6 +96,19 @@ class HttpLine:
                     raise OSError("the connection ended before the answer")
         except h11.ProtocolError as error:
             raise OSError(f"no HTTP: {error}") from error
+
+    async def _send_pieces(self, body: AsyncIterable[bytes]) -> None:
+        """Send the pieces of `body` until the answer begins, which may refuse the rest, and read that beginning."""
+        beginning = asyncio.ensure_future(self._reader.read(_PIECE))
+        try:
+            async for piece in body:
+                if beginning.done():
+                    break
+                self._writer.write(self._http.send(h11.Data(data=piece)))
+                await self._writer.drain()
+            self._http.receive_data(await beginning)
+        finally:
+            beginning.cancel()
 
 
 async def exchange(

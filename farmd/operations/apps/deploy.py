@@ -15,16 +15,17 @@ from pathlib import Path
 
 from farmd.apps import layout
 from farmd.apps.translation import module_changes, module_values
-from farmd.base.errors import FarmError
+from farmd.base.errors import FarmError, reason
 from farmd.base.phrases import listed
 from farmd.config.app.reader import parse_app, read_app_text
 from farmd.config.app.values import APP_FILE, Instances
 from farmd.findings.catalogue import applications as findings
+from farmd.findings.catalogue.releases import ARCHIVE_NOT_UNPACKED
 from farmd.model.rolling import START_S, ReleaseOrder
 from farmd.operations import clock
 from farmd.operations.apps.modules import await_removal, change_modules, living_nodes
 from farmd.operations.apps.plan import AppPlan, module_texts, plan_release, release_file
-from farmd.operations.archive import remove_unpacked
+from farmd.operations.archive import remove_unpacked, unpack
 from farmd.operations.clients import Clients
 from farmd.operations.deploy import KIND as RELEASE_KIND
 from farmd.operations.deploy import run_release_order
@@ -48,6 +49,8 @@ class AppOrder:
     """For the proxy, if the cluster has none."""
     is_restricted: bool = False
     """The application must exist, and the release may name only hosts that it has already."""
+    archive: str = ""
+    """An uploaded file to unpack, in place of `release.source`. farmd deletes the file's folder afterwards."""
 
 
 @dataclass(slots=True)
@@ -64,6 +67,8 @@ AppRun = Run[AppOrder, AppState]
 def _deploy(deployment: AppRun) -> Steps[None]:
     """Carry out the order of `deployment`. A failure or Ctrl-C before the release is published undoes it all."""
     cluster, order = deployment.cluster, deployment.order
+    if order.archive:
+        order = _with_unpacked_archive(order)
     try:
         plan = _plan(cluster, order)
         changed = {**plan.before_files, **plan.after_files}
@@ -84,6 +89,17 @@ def _deploy(deployment: AppRun) -> Steps[None]:
     finally:
         if order.release.is_unpacked:
             remove_unpacked(order.release.source)
+
+
+def _with_unpacked_archive(order: AppOrder) -> AppOrder:
+    """Unpack the archive of `order` beside it, and return the order for those files. Raises FarmError."""
+    archive = Path(order.archive)
+    try:
+        with archive.open("rb") as stream:
+            folder, _ = unpack(stream, archive.parent)
+    except OSError as error:
+        raise ARCHIVE_NOT_UNPACKED.error(folder=archive.parent, cause=reason(error)) from error
+    return replace(order, release=replace(order.release, source=str(folder), is_unpacked=True))
 
 
 def _plan(cluster: Clients, order: AppOrder) -> AppPlan:

@@ -34,14 +34,14 @@ Ask = Callable[..., Awaitable[tuple[int, dict[str, Any]]]]
 
 
 @contextlib.asynccontextmanager
-async def farm_web(folder: Path, limits: ClientLimits) -> AsyncIterator[tuple[Ask, int]]:
+async def farm_web(folder: Path, limits: ClientLimits, routes=(), guard=None) -> AsyncIterator[tuple[Ask, int]]:
     """farm-web with TLS, before the real API with a farm that is not there; how to ask it, and its port."""
     authority, authority_key = certificates.make_authority("web")
     keys = {"ca.pem": authority, "ca.key": authority_key}
     (folder / "ca.pem").write_text(authority)
     founding.certify(folder, keys, "node1", "127.0.0.1")
     stop, path = asyncio.Event(), network_socket(folder / "api.sock")
-    farmd = api.from_network(api.build(FakeFarmd(folder), (), Authenticator(RING)))
+    farmd = api.from_network(api.build(FakeFarmd(folder), routes, guard or Authenticator(RING)))
     serving = asyncio.create_task(unix_socket.serve(farmd, path, stop))
     with socket.create_server(("127.0.0.1", 0)) as listener:
         listener.setblocking(False)
