@@ -15,7 +15,7 @@ from farmd.base.terminal import printable
 from farmd.cli.output import envelope, local_clock, print_note, say, say_json
 from farmd.cli.session import Session
 from farmd.model.cluster.nodes import Role
-from farmd.model.journal import JournalLine
+from farmd.model.journal import LogLine
 
 _POLL_S = 1.0
 _HOLD_S = 1.5
@@ -29,7 +29,7 @@ class _NodeLine:
     """A line of a node's journal, and when it has arrived here."""
 
     node: str
-    line: JournalLine
+    line: LogLine
     arrived_s: float
 
 

@@ -12,7 +12,7 @@ from typing import Any
 from farmd.base.clock import utc_of_s
 from farmd.findings.catalogue.system import SYSTEMCTL_FAILED, SYSTEMCTL_TIMED_OUT
 from farmd.host import command
-from farmd.model.journal import JournalData, JournalLine
+from farmd.model.journal import JournalData, LogLine
 
 _PAGE_LINES = 1000
 _PAGE_CHARACTERS = 500_000
@@ -66,12 +66,12 @@ def _entries(output: str) -> Iterator[dict[str, Any]]:
             yield json.loads(text)
 
 
-def _line(entry: dict[str, Any]) -> JournalLine:
+def _line(entry: dict[str, Any]) -> LogLine:
     """Return the journal's `entry` as a line, whose process is named after its unit."""
     unit = _text(entry.get("_SYSTEMD_UNIT"))
     if not unit.endswith(".service"):  # systemd itself has written it. A service could forge this field.
         unit = _text(entry.get("UNIT"))
-    return JournalLine(
+    return LogLine(
         at=utc_of_s(int(entry["__REALTIME_TIMESTAMP"]) / 1e6, "microseconds"),
         process=unit.removesuffix(".service"),
         text=_text(entry.get("MESSAGE")),

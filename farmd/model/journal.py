@@ -9,7 +9,7 @@ MOST_LINES = 10_000
 """A request asks for at most so many of the last lines."""
 
 
-class JournalLine(TypedDict):
+class LogLine(TypedDict):
     """A line that a process, or systemd about it, has written to the journal."""
 
     at: str
@@ -22,7 +22,7 @@ class JournalLine(TypedDict):
 class JournalData(TypedDict):
     """kind ModuleJournal: lines of the answering node's journal, oldest first."""
 
-    lines: list[JournalLine]
+    lines: list[LogLine]
     end: str
     """The `after` of the request for the following lines."""
     has_more: bool

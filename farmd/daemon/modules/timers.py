@@ -143,7 +143,8 @@ class ModuleTimers(Controller):
             if module.timers and module.name in supervisors:
                 supervisors[module.name].subscribe(self._wake_for_new_owner)
         for key, memory in self._saved.items():
-            if memory.newest and memory.newest.due_s > time.time() - LATE_S:  # Its module may be on its way here.
+            # A timer that this node has never had may be on its way here. A removed one is forgotten.
+            if not memory.schedule and memory.newest and memory.newest.due_s > time.time() - LATE_S:
                 self._core(key)
         self._owned: set[str] = set()
 
@@ -244,8 +245,10 @@ class ModuleTimers(Controller):
         await self._save()
 
     def _is_undecided(self, timer: _LocalTimer, wall_s: float) -> bool:
-        """Return whether the owner of `timer` has something to decide at `wall_s`: not while it runs the job itself."""
-        return timer.is_waiting(wall_s) and timer.core.memory.own is None
+        """Return whether the owner of `timer` must decide at `wall_s`: a time has come, or a node is lost."""
+        memory, first_s = timer.core.memory, timer.due.first_s
+        is_lost = memory.newest is not None and memory.newest.is_open and self._quorum.is_gone(memory.newest.node)
+        return memory.own is None and (is_lost or (first_s is not None and first_s <= wall_s))
 
     async def _start_job(self, timer: _LocalTimer) -> None:
         """Start the job of `timer`, whose claim is confirmed, without waiting for its end. Raises OSError."""
