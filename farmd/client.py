@@ -378,6 +378,10 @@ class Client:
         """Return the versions of the shared paths that this node can roll back to."""
         return self._call("GET", "/v1/sync/history", "SyncHistory")
 
+    def proxies(self) -> Answer[dict[str, Any]]:
+        """Return what the node's HAProxies make of each application, and whether they have their newest settings."""
+        return self._call("GET", "/v1/proxies", "ProxyList")
+
     def begin_sync(self, action: str = "publish", paths: Sequence[str] = (), **wanted: Any) -> Answer[SyncJob]:
         """Begin to `publish`, `compare`, `rollback` or `discard` these shared paths, or all. See `sync_job`.
 

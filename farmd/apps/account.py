@@ -17,13 +17,15 @@ from farmd.apps import layout
 from farmd.base import programs
 from farmd.base.clock import utc_text
 from farmd.base.errors import reason_and_file
-from farmd.config.app.values import APP_FILE
+from farmd.host import systemd
 
 _PROGRAM_S = 60.0
 
 
 def make_account(name: str) -> None:
     """Make the user and the folders of the application `name`, as far as they are missing."""
+    if not systemd.present():
+        raise OSError(errno.ENOTSUP, "an application needs a server with systemd")
     user = layout.user(name)
     layout.ROOT.mkdir(0o755, parents=True, exist_ok=True)
     layout.top_folder(name).mkdir(0o700, exist_ok=True)
@@ -43,11 +45,11 @@ def make_account(name: str) -> None:
 def remove_account(name: str) -> None:
     """Remove the user and the folders of the application `name`, whose processes have ended.
 
-    A release moves to `layout.REMOVED`, because the application may have written data into it. Only root can enter
-    there: the next user may get the same number.
+    Once it has had a release, its folders move to `layout.REMOVED`, because it may have written data into them. Only
+    root can enter there: the next user may get the same number.
     """
     shutil.rmtree(layout.health_file(name).parent, ignore_errors=True)
-    if os.path.lexists(layout.folder(name) / APP_FILE):
+    if layout.prepared_mark(name).exists():
         layout.REMOVED.mkdir(0o700, exist_ok=True)
         layout.top_folder(name).rename(layout.REMOVED / f"{name}-{utc_text().replace(':', '')}")
     elif layout.top_folder(name).exists():

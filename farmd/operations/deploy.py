@@ -12,10 +12,12 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from farmd.apps import layout
 from farmd.base.errors import BadRequest, FarmError
 from farmd.base.phrases import counted, listed
 from farmd.findings.catalogue import rolling
 from farmd.findings.catalogue.api import OUT_OF_RANGE
+from farmd.findings.catalogue.applications import DEPLOY_TO_APPLICATION, NO_APP_FILE
 from farmd.findings.catalogue.sync import NOTHING_IS_SHARED, SYNC_UNDONE, UNKNOWN_SYNC_WORD
 from farmd.model.rolling import RELEASE_ACTIONS, CanaryData, ReleaseOrder
 from farmd.operations import clock, follower
@@ -41,9 +43,14 @@ def find_target(cluster: Clients, source: str, target: str | None) -> str:
     `source` looks like it.
     """
     answer = cluster.client().sync()
-    shared = [path["directory"] for path in answer.data["paths"] if not path["is_certbots"]]
+    shared = []
+    for path in answer.data["paths"]:
+        if not (application := layout.application_at(path["directory"])):
+            shared += [] if path["is_certbots"] else [path["directory"]]
+        elif target and Path(target).is_relative_to(path["directory"]):
+            raise DEPLOY_TO_APPLICATION.error(option="--to", cause=f"{target} belongs to the application {application}")
     if not shared:
-        raise NOTHING_IS_SHARED.error(me=answer.node)
+        raise (NOTHING_IS_SHARED if target else NO_APP_FILE).error(me=answer.node)
     if target is None:
         target, *others = shared
         if others or not _resembles(source, target):

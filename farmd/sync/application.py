@@ -78,7 +78,7 @@ def load_application(
     if not is_first:
         _restart_processes(name, me, daemon, report)
     elif is_tentative:
-        asyncio.run(_await_first_start(layout.unit(name, WEB), me))
+        asyncio.run(_await_first_start(name, me))
 
 
 def _await_daemon(shared: SharedPath, me: str) -> None:
@@ -119,18 +119,20 @@ def _restart_processes(name: str, me: str, daemon: Client, report: Callable[...,
     services.restart(processes, services.invocations(processes), me, daemon)
 
 
-async def _await_first_start(unit: str, me: str) -> None:
-    """Wait until farmd has started the web process `unit`, and until that listens. Raises FarmError if it ends.
+async def _await_first_start(name: str, me: str) -> None:
+    """Wait until farmd has started the application `name`, and its processes are up. Raises FarmError if one ends.
 
     If farmd does not start it, the module's checks say why.
     """
+    web = layout.unit(name, WEB)
     until_s = time.monotonic() + _FIRST_START_S
-    while time.monotonic() < until_s:
-        state = await systemd.show(unit)
-        if state.invocation and state.active != "activating":
-            await services.require_start(LoadedService(unit, listens=True), state, me)
+    while not (state := await systemd.show(web)).invocation or state.active == "activating":
+        if time.monotonic() > until_s:
             return
         await asyncio.sleep(_POLL_S)
+    await services.require_start(LoadedService(web, listens=True), state, me)
+    for unit in await systemd.running(layout.unit(name, "worker-*"), "running,failed"):
+        await services.require_start(LoadedService(unit), await systemd.show(unit), me)
 
 
 def _report_last_words(name: str, daemon: Client, report: Callable[..., None]) -> None:

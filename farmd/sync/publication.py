@@ -261,8 +261,9 @@ class Publication:
         if rejected:
             version = replace(version, rejected_ns=(*version.rejected_ns, rejected.at_ns))
         version = replace(version, note=version.note or f"rollback to {self._request.version or goal.number}")
-        self._all.transaction.take(tree, version, manifest)
-        self._all.offer(tree, version, manifest)
+        site = "" if tree.config.application else None  # An application's path is deployed as a whole.
+        self._all.transaction.take(tree, version, manifest, site)
+        self._all.offer(tree, version, manifest, site)
 
     # -- whether it stands ------------------------------------------------------------------------------------------
 

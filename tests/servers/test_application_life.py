@@ -180,12 +180,17 @@ def test_a_release_with_a_broken_worker_is_undone(cluster):
     cluster.wait_healthy()
 
 
-def test_a_node_keeps_what_it_has_built_through_a_power_cut(cluster):
+def test_a_node_that_returns_from_a_power_cut_prepares_the_new_release_and_keeps_its_data(cluster):
     cluster.must("echo data >/srv/farm/blog/release/built/data; sync", "node2")
     cluster.lab.power("node2", Power.CUT)
+    cluster.farm.wait(
+        "node1 has the single worker", lambda: not cluster.run("pgrep -fx 'sleep 2001'").returncode, seconds=90
+    )
+    cluster.write("blog", "b2", more=JOBS.replace("100", "300"))
+    cluster.must("farmctl deploy /var/tmp/blog --force")
     cluster.lab.power("node2", Power.ON)
 
-    cluster.farm.wait("the workers run", lambda: cluster.count("sleep 2002") == [1, 1], seconds=180)
+    cluster.farm.wait("the new workers run", lambda: cluster.count("sleep 3002") == [1, 1], seconds=180)
     cluster.wait_healthy()
     assert cluster.must("cat /srv/farm/blog/release/built/data", "node2") == "data\n"
 
@@ -196,10 +201,10 @@ def test_a_removed_application_leaves_only_its_files_and_can_come_again(cluster)
 
     cluster.farm.wait("nothing is left", lambda: not cluster.traces("blog"), seconds=60)
     assert cluster.must("cat /srv/farm/.removed/blog-*/release/built/data", "node2") == "data\n"
-    assert (cluster.get("shop"), cluster.count("sleep 200.")) == ("v1 app-shop 200", [0, 0])
+    assert (cluster.get("shop"), cluster.count("sleep [23]00.")) == ("v1 app-shop 200", [0, 0])
 
-    cluster.write("blog", "b2")
+    cluster.write("blog", "b3")
     cluster.must("farmctl deploy /var/tmp/blog")
-    assert cluster.get("blog") == "b2 app-blog 200"
+    assert cluster.get("blog") == "b3 app-blog 200"
     assert "no release to go back to" in cluster.run("farmctl rollback release blog").stdout
     cluster.wait_healthy()

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
+from farmd.apps import layout
 from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.engine.settings.fingerprint import check_change, fingerprint, needing_new_engine
 from farmd.config.farm.values import FarmConfig
@@ -19,6 +20,7 @@ from farmd.daemon.changes.cluster_rules import check_numbers, check_restart, che
 from farmd.daemon.changes.host_rules import check_node_table, refuse_wrong_card, taken_vips
 from farmd.daemon.changes.mirror_ends import mirrors_of
 from farmd.daemon.changes.proposal import Proposal, Via
+from farmd.findings.catalogue.applications import ROLLBACK_SPLITS_APPLICATION
 from farmd.findings.catalogue.changes import (
     CHANGE_ENDS_MIRROR,
     CHANGE_RESETS_CONNECTIONS,
@@ -205,6 +207,28 @@ def _needs_no_person_for_a_mirror(undo: Proposal) -> None:
             raise MIRROR_CHANGE_HAS_NO_UNDO.error(module=module.name)
 
 
+# ---- applications ----
+
+
+def _keeps_applications_as_deployed(change: Proposal) -> None:
+    """Refuse a rollback that changes what a farm-app.toml has decided: the release would not go back with it."""
+    before, after = (_deployed_settings(config) for config in (change.before, change.after))
+    for application, _ in sorted(before ^ after):
+        raise ROLLBACK_SPLITS_APPLICATION.error(application=application)
+
+
+def _deployed_settings(config: FarmConfig) -> set[tuple[str, str]]:
+    """Return each host name, static folder, unit and timer that a deployment has written, with its application."""
+    settings = set()
+    for module in config.modules:
+        if module.application:
+            name, site = module.application.name, module.site
+            units = [f"{module.name} {unit}" for unit in module.services if unit.startswith(layout.unit(name, ""))]
+            routes = [*site.hosts, *site.static.items()] if site else []
+            settings |= {(name, str(setting)) for setting in (*units, *routes, *module.timers)}
+    return settings
+
+
 # ---- the heartbeat port: running engines test a new one before they use it, and new engines cannot ----
 
 
@@ -286,6 +310,7 @@ RULES = (
     ChangeRule(lambda change: standby_moves(change.before, change.after), {*_BY_REVISION, Via.RELOAD}),
     ChangeRule(_needs_no_person_for_a_mirror, {Via.UNDO}),
     ChangeRule(_revives_no_mirror, {Via.ROLLBACK}),
+    ChangeRule(_keeps_applications_as_deployed, {Via.ROLLBACK}),
     ChangeRule(_ends_no_mirror, _ENDS_MIRROR.keys()),
     ChangeRule(_brings_no_removed_member_back, {Via.APPLY}),
     ChangeRule(_applies_no_untested_port, {Via.APPLY}),

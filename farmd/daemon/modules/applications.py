@@ -45,7 +45,7 @@ class ApplicationUnits(Controller):
                 self._ports[module.application.name] = module.site.port
 
     async def step(self) -> StepResult:
-        """Write the unit template of each application, and remove former applications. Repeats only after a failure."""
+        """Write the unit template of each application, and remove former applications. Then rests."""
         if not systemd.present():
             return StepResult(again_s=UNTIL_WOKEN)
         findings = []
@@ -59,10 +59,12 @@ class ApplicationUnits(Controller):
             await systemd.write_units(templates)
         except FarmError as error:
             findings.append(APPLICATION_UNITS_MISSING(me=self._me, cause=error.cause))
-        for name in sorted(await asyncio.to_thread(_applications_here) - self._ports.keys()):
+        former = sorted(await asyncio.to_thread(_applications_here) - self._ports.keys())
+        for name in former:
             if cause := await self._remove(name):
                 findings.append(APPLICATION_LEFT_OVER(application=name, me=self._me, cause=cause))
-        return StepResult(findings, again_s=_AGAIN_S if findings else UNTIL_WOKEN)
+        # After a removal, too: the sync agent may have made the user again before it got its new settings.
+        return StepResult(findings, again_s=_AGAIN_S if findings or former else UNTIL_WOKEN)
 
     async def _remove(self, name: str) -> str:
         """Stop the processes of the former application `name`, and remove its units, user and folders.

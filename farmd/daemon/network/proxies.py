@@ -159,6 +159,11 @@ class ModuleProxy:
         )
         return {host: module for host, module in modules.items() if host not in covered}
 
+    @property
+    def is_current(self) -> bool:
+        """Whether HAProxy runs with its newest settings."""
+        return bool(self._is_running and self._reading and self._files and self._reading.digest == self._files.digest)
+
     def running_applications(self) -> list[ProxiedApplication]:
         """Return the applications that stand behind a HAProxy which runs and answers; none otherwise."""
         return self.applications if self._is_running else []
@@ -389,7 +394,8 @@ class NodeProxies(Controller):
         """Return the current servers and request counts of each proxy on this node."""
         self._view_due_s = -inf
         await self.poll()
-        return ProxyList(proxies=[await application.data_with_answers() for application in self._running()])
+        proxies = [await application.data_with_answers() for application in self._running()]
+        return ProxyList(proxies=proxies, are_current=all(proxy.is_current for proxy in self._proxies.values()))
 
     async def _stalls(self) -> StalledGroups:
         """List the services that cannot run. Any may be the application, or stand behind its web server."""

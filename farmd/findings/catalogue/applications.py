@@ -2,6 +2,7 @@
 """Problems and refusals about an application from a `farm-app.toml`."""
 
 from farmd.base.errors import BadRequest, FarmError, NotFound
+from farmd.findings.catalogue.sync import NOTHING_IS_SHARED
 from farmd.findings.finding import error, refusal, warning
 
 APPLICATION_UNITS_MISSING = error(
@@ -49,6 +50,14 @@ APPLICATION_OPTION_UNFIT = refusal(
 )
 BAD_APPLICATION_VIP = APPLICATION_OPTION_UNFIT.variant(remedy="Write one such as 192.0.2.100")
 APPLICATION_ROLLS_BACK_ALONE = APPLICATION_OPTION_UNFIT.variant(remedy="Run `farmctl rollback release {application}`")
+DEPLOY_TO_APPLICATION = APPLICATION_OPTION_UNFIT.variant(
+    remedy="Leave --to out, and deploy a folder with its farm-app.toml"
+)
+NO_APP_FILE = NOTHING_IS_SHARED.variant(
+    text="the release has no farm-app.toml at its top, and {me} has no shared path that it could replace",
+    remedy="For an application, write that file: see `farmctl help application`. For plain files, add a table "
+    '[[shared]] with path = "/var/www" to a module or to farm.toml',
+)
 APPLICATION_NOT_EVERYWHERE = refusal(
     "application-not-everywhere",
     "application {application}",
@@ -66,6 +75,13 @@ NO_EARLIER_RELEASE = refusal(
 NO_APPLICATION_RELEASE = NO_EARLIER_RELEASE.variant(
     text="this node has no release of it",
     remedy="`farmctl history` lists the releases, and `farmctl status` the applications",
+)
+ROLLBACK_SPLITS_APPLICATION = refusal(
+    "rollback-splits-application",
+    "rollback",
+    "it would undo what a deployment or the removal of {application} has set, but not its release",
+    "Use `farmctl rollback release {application}`, `deploy` or `module remove`. To undo another change alone, give "
+    "its name from `farmctl history`, such as config-7",
 )
 JOBS_MODULE_NOT_REMOVED = refusal(
     "jobs-module-not-removed",

@@ -99,3 +99,5 @@ class ProxyList(TypedDict):
     """kind ProxyList: the answering node's proxies, after they have been told of its newest view."""
 
     proxies: list[ProxyData]
+    are_current: NotRequired[bool]
+    """Each of the node's HAProxies runs, and has loaded its newest settings."""

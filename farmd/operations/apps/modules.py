@@ -23,6 +23,7 @@ from farmd.operations.progress import Progress, Steps, wait
 _STOP_S = 3700.0
 """A worker may take an hour to finish its job."""
 _GONE_S = 60.0
+_PROXY_S = 30.0
 
 
 def change_modules(cluster: Clients, texts: Mapping[str, str]) -> Steps[None]:
@@ -35,14 +36,16 @@ def change_modules(cluster: Clients, texts: Mapping[str, str]) -> Steps[None]:
         return
     for module in (module for module, text in changes.items() if not text):
         yield from _stop_everywhere(cluster, module)
-    words = [
-        f"{'changing' if text and module in present else 'adding' if text else 'removing'} module {module}"
-        for module, text in changes.items()
-    ]
-    yield Progress("modules", listed(words), values={"modules": list(changes)})
+    by_verb: dict[str, list[str]] = {}
+    for module, text in changes.items():
+        by_verb.setdefault("removing" if not text else "changing" if module in present else "adding", []).append(module)
+    words = (f"{verb} the module{'s' * (len(names) > 1)} {listed(names)}" for verb, names in by_verb.items())
+    yield Progress("modules", ", and ".join(words), values={"modules": list(changes)})
     revision = (yield from commit(cluster, module_tomls=changes)).data["revision"]
     for node in living_nodes(cluster):
         yield from wait_in_force(cluster.on(node), revision)
+    for node in living_nodes(cluster):  # A proxy that does not follow is a finding of its own.
+        yield from wait(partial(_are_proxies_current, cluster.on(node)), _PROXY_S, what="the proxies", every_s=0.3)
 
 
 def living_nodes(cluster: Clients) -> list[str | None]:
@@ -88,6 +91,11 @@ def _stop_everywhere(cluster: Clients, module: str) -> Steps[None]:
     for node in told:
         with suppress(NotFound):
             yield from wait(partial(_has_stopped, cluster.on(node), module), _STOP_S, what=f"{module} to stop")
+
+
+def _are_proxies_current(cluster: Clients) -> bool:
+    """Return whether the proxies on the node of `cluster` route by the present modules. Raises FarmError."""
+    return bool(cluster.client().proxies().data.get("are_current", True))
 
 
 def _is_serving(cluster: Clients, module: str, node: str | None) -> bool:

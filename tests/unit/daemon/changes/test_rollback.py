@@ -12,14 +12,17 @@ from unittest.mock import AsyncMock, MagicMock, Mock, patch
 
 import pytest
 
+from farmd.apps.translation import module_changes
 from farmd.cli.module.authoring import undo
 from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
+from farmd.config.app.reader import parse_app
 from farmd.config.farm.values import Timing
 from farmd.daemon.changes.edits import rolled_back_files
 from farmd.daemon.changes.former_ports import record_mirror_ports
 from farmd.daemon.changes.requests import ChangeBody
 from farmd.daemon.changes.revision_check import check_undo
 from farmd.daemon.changes.warnings import paragraphs, undo_warnings, warnings, weights_warnings
+from farmd.findings.catalogue.applications import ROLLBACK_SPLITS_APPLICATION
 from farmd.findings.catalogue.changes import (
     CHANGE_ENDS_MIRROR,
     CONFIRMED_TOO_LATE,
@@ -336,6 +339,20 @@ def test_neither_apply_nor_its_undo_leaves_a_rule_for_two_databases(tmp_path: Pa
     assert (order(cluster, module="db"), module.exists()) == (3, False)
     with raises_kind(TWO_DATABASES, former="db"):
         order(cluster, farm_toml=with_rule)
+
+
+def test_a_rollback_undoes_an_edit_of_an_application_but_not_its_deployment(tmp_path: Path) -> None:
+    cluster = started(tmp_path)
+    app = parse_app('name = "shop"\nhosts = ["a.example"]\nweb.command = "serve"')
+    modules = module_changes(app, {})
+    first = order(cluster, module_tomls=modules)
+    order(cluster, module="shop", module_toml=modules["shop"].replace('"30m"', '"1h"'))
+    order(cluster, revision=first)
+    order(cluster, module_tomls=module_changes(replace(app, hosts=("b.example",)), modules))
+
+    for revision in (first, first - 1):
+        with raises_kind(ROLLBACK_SPLITS_APPLICATION, application="shop"):
+            order(cluster, revision=revision)
 
 
 def test_apply_takes_no_mirror_module_away(tmp_path: Path) -> None:
