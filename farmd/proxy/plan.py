@@ -43,7 +43,7 @@ _SITES_NOTE = (
 
 
 def plan(wanted: ReadyOptions, config: FarmConfig, failing: Collection[str] = ()) -> PlanData:
-    """Plan the module.toml of a proxy, which has port 443 if it is for sites or there is a certificate. Raises BadRequest.
+    """Plan the module.toml of a proxy, with port 443 if it is for sites or has a certificate. Raises BadRequest.
 
     `failing` are the modules that do not serve on this node now. Their ports may be closed for a restart.
     """

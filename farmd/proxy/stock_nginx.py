@@ -30,7 +30,8 @@ def is_stock_nginx(config: FarmConfig) -> bool:
         paths = {path for folder in map(Path, _FOLDERS) if folder.exists() for path in folder.iterdir()}
         if paths - {_STOCK_PAGE} != {_STOCK_LINK} or _STOCK_LINK.resolve() != _STOCK_SITE:
             return False
-        changes = programs.run(["dpkg", "--verify", "nginx-common"], _ASK_S).checked()
+        # Without that option, dpkg would make root its group, which farmd may not do.
+        changes = programs.run(["dpkg", "--force-not-root", "--verify", "nginx-common"], _ASK_S).checked()
     except OSError:
         return False
     return " /etc/nginx/" not in changes  # Some images lack the package's manuals.

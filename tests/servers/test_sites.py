@@ -117,13 +117,13 @@ def shop_is_untouched(lab):
 
 
 def test_a_site_is_served_in_plain_http_in_place_of_the_packages_nginx(lab):
-    sh(lab, "node1", f"mkdir /root/shop; cat >/root/shop/module.toml <<'END'{_SHOP_MODULE}END")
+    sh(lab, "node1", f"mkdir /var/tmp/shop; cat >/var/tmp/shop/module.toml <<'END'{_SHOP_MODULE}END")
     sh(lab, "node2", "mv /usr/sbin/nginx /usr/sbin/away")
-    refused = lab.server("node1").run(["farmctl", "module", "add", "/root/shop"], timeout=120)
+    refused = lab.server("node1").run(["farmctl", "module", "add", "/var/tmp/shop"], timeout=120)
     sh(lab, "node2", "mv /usr/sbin/away /usr/sbin/nginx")
     assert "nginx, which is not installed on node2" in " ".join(refused.stderr.split())
 
-    type_in(lab, "node1", "farmctl module add /root/shop\nfarmctl module add proxy")
+    type_in(lab, "node1", "farmctl module add /var/tmp/shop\nfarmctl module add proxy")
     wait_page(lab, f"http://{SHOP}/", 200, "shop")
     wait_page(lab, f"http://{SHOP}/static/site.css", 200, "styles")
     assert get(lab, f"http://{BLOG}/")[0] == 404

@@ -118,7 +118,7 @@ class HostCertificates(Controller):
         self._emit("proxy.certificate-ordered", f"certbot orders a certificate for {host}", {"host": host})
 
     def _failures(self, modules: Mapping[str, str], orders: Mapping[str, HostOrders]) -> Iterator[Finding]:
-        """Yield a finding for each name whose `orders` have brought no certificate. `modules` has each name's module."""
+        """Yield a finding for each name whose `orders` have brought no certificate. `modules` is by name."""
         for host, record in orders.items():
             output = ""
             with suppress(OSError):
