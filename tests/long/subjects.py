@@ -86,7 +86,7 @@ SUBJECTS = {
     "farmd/trees": f"{_SHARED_PATHS} checksum/* mirror/* sim/mirror/*",
     "farmd/channel": f"{_SHARED_PATHS} mirror/tls servers/database servers/registers",
     # The daemon.
-    "farmd/daemon": "lab/* servers/* browser/* metrics/* sim/joint/* released/*",
+    "farmd/daemon": "lab/* servers/* browser/* metrics/* sim/joint/* sim/operations/* released/*",
     "farmd/daemon/admin": f"{_CONSOLE} lab/stories servers/cluster servers/previous servers/standby_drill",
     "farmd/daemon/api": f"{_CONSOLE} released/* lab/api_pages lab/shortage",
     "farmd/daemon/changes": f"{_CHANGES} {_JOINING} lab/module_add",
@@ -107,7 +107,7 @@ SUBJECTS = {
     ),
     "farmd/operations": (
         f"{_SHARED_PATHS} {_JOINING} lab/apply lab/drained lab/keepalived lab/module* lab/undo servers/adding "
-        "servers/console servers/growth servers/keepalived servers/previous servers/recover"
+        "servers/console servers/growth servers/keepalived servers/previous servers/recover sim/operations/*"
     ),
     "farmd/console": _CONSOLE,
     "farmd/web": f"{_CONSOLE} servers/joining",
