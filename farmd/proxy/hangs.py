@@ -149,13 +149,12 @@ class HangWatch:
         """
         address = self._site.addresses[node]
         url = f"http://{at_port(address, self._upstream.port)}/"
-        page = self._page or ModuleCheck(CheckKind.HTTP, "", url, host=next(iter(self._upstream.hosts), ""))
+        page = self._page or ModuleCheck(CheckKind.HTTP, "", url)
+        host = page.host or next(iter(self._upstream.hosts), "")
         try:
             async with asyncio.timeout(within_s):
                 with suppress(CheckFailed):
-                    await HttpCheck(
-                        page.target, reached=lambda _: str(address), host=page.host, entry=page.entry
-                    ).poll()
+                    await HttpCheck(page.target, reached=lambda _: str(address), host=host, entry=page.entry).poll()
         except TimeoutError:
             return False
         return True

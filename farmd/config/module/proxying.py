@@ -21,6 +21,8 @@ ALIVE_PATH = "/.farmd/alive"
 """The URL path that each HAProxy answers itself, for its own node only."""
 LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "::1")
 _ALIVE_CHECK = "haproxy"
+_NO_GROUP = "65534"
+"""The group that owns nothing. Distributions differ in its name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,6 +122,9 @@ def with_static_server(module: ModuleConfig) -> ModuleConfig:
     user = release.user.partition(":")[0] if release else "root"
     if user not in ("root", "0"):
         settings[unit] = {"DynamicUser": "no", "User": user}
+    if module.application and unit in settings:
+        # Under another group, the application cannot trace nginx, and so cannot leave its own unit's confinement.
+        settings[unit] = {**settings[unit], "Group": _NO_GROUP, "SupplementaryGroups": user}
     checks = (*module.checks, replace(service_checks([unit])[0], name="static-files"))
     return replace(module, services=(*module.services, unit), checks=checks, unit_settings=settings)
 

@@ -46,6 +46,16 @@ def test_the_causes(fault):
     assert outcome(*recorded(fault)) == FAULTS[fault]
 
 
+@pytest.mark.parametrize(("applications", "is_blamed"), [(["shop"], True), (["shop", "blog"], False)])
+def test_errors_at_a_proxy_that_several_sites_share_are_not_its_outage(applications, is_blamed):
+    status, others = recorded("errors-everywhere")
+    for node_status in (status, *others.values()):
+        node_status["proxies"] = [
+            {"module": "pool-tls", "application": name, "seconds": 10, "nodes": []} for name in applications
+        ]
+    assert outcome(status, others) == (FAULTS["errors-everywhere"] if is_blamed else (True, []))
+
+
 @pytest.mark.parametrize("fault", FAULTS)
 def test_names_that_are_words_and_other_sentences_change_nothing(fault):
     def renamed(text):
