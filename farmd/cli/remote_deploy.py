@@ -39,7 +39,7 @@ def remote_client(url: str, token_file: Path | None, ca_file: Path | None) -> Cl
 
 
 def deploy_remotely(client: Client, application: str, release: ReleaseOrder) -> Steps[None]:
-    """Upload the folder `release.source` through `client`, and yield the steps of its deployment. Raises its failure."""
+    """Upload the folder `release.source` through `client`, and yield its deployment's steps. Raises its failure."""
     options = {name: getattr(release, name) for name in ("note", *UPLOAD_OPTIONS)}
     with tempfile.TemporaryFile() as archive:
         _pack(Path(release.source), archive)

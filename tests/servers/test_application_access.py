@@ -101,7 +101,8 @@ class Cluster:
         finally:
             is_over.set()
             thread.join()
-        assert greetings and None not in greetings
+        assert greetings
+        assert None not in greetings
 
     def upload(self, changed=None, entries=()):
         """Send shop's files with those `changed`, and with more tar `entries`, by curl. Return its code and output."""
@@ -147,8 +148,8 @@ def cluster(module_servers, package, tmp_path_factory):
     for done in (cluster.secret("shop --env-file -", env_file), cluster.secret("chat KEY", "chat's own\n", "node3")):
         assert done.returncode == 0, done.stderr
     for name in ("shop", "chat"):
-        write_release(lab.server("node1").path(f"/root/{name}"), release_of(name))
-        type_in(lab, "node1", f"farmctl deploy /root/{name}")
+        write_release(lab.server("node1").path(f"/opt/{name}"), release_of(name))
+        type_in(lab, "node1", f"farmctl deploy /opt/{name}")
     (cluster.folder / "token").write_text(sh(lab, "node1", "farmctl user token ci --app shop"))
     (cluster.folder / "ca.pem").write_text(sh(lab, "node1", "cat /etc/farmd/ca.pem"))
     cluster.wait_healthy()
@@ -239,9 +240,9 @@ REFUSED = {
     "a static prefix": ({"farm-app.toml": SHOP.replace("/static/", "/a { root /; } #/")}, [], "static"),
     "a static folder": ({"farm-app.toml": SHOP.replace('"public"', '"../../chat/release"')}, [], "static"),
     "a user": ({"farm-app.toml": f'user = "root"\n{SHOP}'}, [], "user"),
-    "a path upwards": ({"../../../../../../root/escaped": "x"}, [], "outside of its folder"),
-    "an absolute path": ({"/root/escaped": "x"}, [], "outside of its folder"),
-    "a file behind a link": ({"a/escaped": "x"}, [tar_entry("a", type=tarfile.SYMTYPE, linkname="/root")], "a link"),
+    "a path upwards": ({"../../../../../../opt/escaped": "x"}, [], "outside of its folder"),
+    "an absolute path": ({"/opt/escaped": "x"}, [], "outside of its folder"),
+    "a file behind a link": ({"a/escaped": "x"}, [tar_entry("a", type=tarfile.SYMTYPE, linkname="/opt")], "a link"),
     "a hard link": ({}, [tar_entry("a", type=tarfile.LNKTYPE, linkname="/etc/farmd/farm.key")], "outside"),
     "a device": ({}, [tar_entry("a", type=tarfile.CHRTYPE, devmajor=1, devminor=3)], "no folder, file"),
     "a linked farm-app.toml": (
@@ -260,7 +261,7 @@ def test_a_release_that_reaches_beyond_its_application_is_refused_and_changes_no
         assert (code, cause in " ".join(output.split()), "chat's own" in output) == (18, True, False), (case, output)
 
     assert sh(cluster.lab, "node2", "farmctl history") == before
-    assert sh(cluster.lab, "node2", "find /root /var/tmp -name escaped -o -name 'farmd-release-*'") == ""
+    assert sh(cluster.lab, "node2", "find /opt /var/tmp -name escaped -o -name 'farmd-release-*'") == ""
     cluster.farm.wait(
         "no archive is left", lambda: not sh(cluster.lab, "node2", "ls /var/lib/farmd/uploads"), seconds=90
     )
@@ -301,12 +302,12 @@ def test_a_removed_application_takes_its_secrets_and_tokens_along_and_a_backup_b
     for node in NODES:
         assert sh(lab, node, "grep -rls 'good day' /var/lib/farmd /run/farmd || true") == ""
 
-    sh(lab, "node1", "farmctl cluster backup /root/saved; sync")
+    sh(lab, "node1", "farmctl cluster backup /opt/saved; sync")
     for node in NODES:
         lab.power(node, Power.CUT)
     lab.power("node1", Power.ON)
     wipe(lab, "node1")
-    sh(lab, "node1", "farmctl cluster restore /root/saved")
+    sh(lab, "node1", "farmctl cluster restore /opt/saved")
 
     chat_file = lab.server("node1").path("/var/lib/farmd/secrets/chat.env")
     cluster.farm.wait("chat has its secrets", chat_file.exists, seconds=120)
