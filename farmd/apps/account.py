@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Makes and removes an application's user and folders on this node. Needs all rights of root, and raises OSError.
+"""Makes and removes an application's user and folders on this node, and finds what is in their way.
 
-`python -m farmd.apps.account NAME` removes them.
+To make or remove them needs all rights of root, and raises OSError. `python -m farmd.apps.account NAME` removes them.
 """
 
 from __future__ import annotations
@@ -18,6 +18,8 @@ from farmd.base import programs
 from farmd.base.clock import utc_text
 from farmd.base.errors import reason_and_file
 from farmd.host import systemd
+from farmd.host.net.listeners import listeners
+from farmd.model.network.rules import Protocol
 
 _PROGRAM_S = 60.0
 
@@ -33,7 +35,7 @@ def make_account(name: str) -> None:
         home = ["--no-create-home", "--home-dir", str(layout.home(name))]
         _run("useradd", "--system", "--user-group", *home, "--shell", "/usr/sbin/nologin", user)
         account = pwd.getpwnam(user)
-    elif account.pw_dir != str(layout.home(name)):
+    elif is_user_taken(name):
         raise OSError(errno.EEXIST, f"there is a user {user} already, which farmd has not made")
     os.chown(layout.top_folder(name), 0, account.pw_gid)
     layout.top_folder(name).chmod(0o750)
@@ -55,6 +57,17 @@ def remove_account(name: str) -> None:
     elif layout.top_folder(name).exists():
         shutil.rmtree(layout.top_folder(name))
     _run("userdel", layout.user(name))  # Last: by the user farmd knows that something is left.
+
+
+def is_user_taken(name: str) -> bool:
+    """Return whether this node has the user of the application `name`, but not from farmd."""
+    account = _find_user(layout.user(name))
+    return account is not None and account.pw_dir != str(layout.home(name))
+
+
+def listening_ports() -> set[int]:
+    """Return the TCP ports at which programs listen on this node. Raises KernelError."""
+    return {listener.port for listener in listeners(Protocol.TCP)}
 
 
 def _find_user(user: str) -> pwd.struct_passwd | None:

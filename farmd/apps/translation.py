@@ -7,7 +7,7 @@ settings and comments stay.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any
@@ -23,14 +23,14 @@ from farmd.findings.catalogue.applications import APPLICATION_NAME_TAKEN, NO_FRE
 _HEAD = "# Made from farm-app.toml. A deployment rewrites what that file decides, and keeps the rest.\n"
 
 
-def module_changes(app: AppConfig, modules: Mapping[str, str]) -> dict[str, str]:
+def module_changes(app: AppConfig, modules: Mapping[str, str], busy_ports: Collection[int] = ()) -> dict[str, str]:
     """Return the module.toml texts, by module, that must change for `app`. An empty text removes its module.
 
-    `modules` has the cluster's present texts; "" stands for a module without one, such as a SafeKit package. Raises
-    Refused if a module that was not made for `app` has a name that it needs.
+    `modules` has the cluster's present texts; "" stands for a module without one, such as a SafeKit package. A new
+    application gets none of the `busy_ports`. Raises Refused if a module that was not made for `app` has its name.
     """
     jobs_name, jobs_text = layout.jobs_module(app.name), jobs_module_text(app)
-    fresh = {app.name: _main_module_text(app, _port_of(app.name, modules))}
+    fresh = {app.name: _main_module_text(app, _port_of(app.name, modules, busy_ports))}
     if jobs_text or application_of(modules.get(jobs_name, "")) == app.name:
         fresh[jobs_name] = jobs_text and _HEAD + jobs_text
     changes = {}
@@ -75,9 +75,9 @@ def module_values(module_text: str) -> dict[str, Any]:
     return {}
 
 
-def _port_of(name: str, modules: Mapping[str, str]) -> int:
+def _port_of(name: str, modules: Mapping[str, str], busy_ports: Collection[int]) -> int:
     """Return the port that the application `name` has among `modules`, or else the first that is free with the next."""
-    taken: set[int] = set()
+    taken = set(busy_ports)
     for module, text in modules.items():
         values = module_values(text)
         site = values.get("site", {})

@@ -10,22 +10,11 @@ from farmd.lab.plan import GATEWAY, VIP
 from farmd.model.cluster.nodes import Power
 from tests.servers.applications import sh
 from tests.servers.bytecode import install_on_all
+from tests.support.proxied_site import PACKAGES
 
 pytestmark = pytest.mark.lab
 
 NODES = ("node1", "node2")
-PACKAGES = (
-    "certbot",
-    "git",
-    "haproxy",
-    "postgresql",
-    "nodejs",
-    "npm",
-    "gunicorn",
-    "python3-django",
-    "python3-psycopg2",
-    "python3-venv",
-)
 SERVER = """\
 import http.server, os, sys
 import helpers.words
@@ -101,7 +90,7 @@ def cluster(module_servers, package):
     lab = module_servers(2, clients=1, packages=PACKAGES)
     install_on_all(lab, package)
     for node in NODES:
-        sh(lab, node, f"ip route replace default via {GATEWAY}; systemctl disable --now nginx postgresql")
+        sh(lab, node, f"ip route replace default via {GATEWAY}; systemctl disable --now nginx")
     cluster = Cluster(lab)
     cluster.must(f"farmctl init --vip {VIP} --timing slow")
     invitation = json.loads(sh(lab, "node1", "farmctl --json invite"))["data"]
@@ -208,3 +197,10 @@ def test_a_removed_application_leaves_only_its_files_and_can_come_again(cluster)
     assert cluster.get("blog") == "b3 app-blog 200"
     assert "no release to go back to" in cluster.run("farmctl rollback release blog").stdout
     cluster.wait_healthy()
+
+
+def test_the_proxy_outlives_the_last_application(cluster):
+    cluster.must("farmctl module remove blog; farmctl module remove shop")
+
+    cluster.wait_healthy()
+    assert cluster.get("shop").endswith("404")

@@ -77,8 +77,12 @@ def _deploy(deployment: AppRun) -> Steps[None]:
         try:
             last = yield from _release(cluster, order, plan)
         except (FarmError, KeyboardInterrupt):
-            with uninterrupted():
-                yield from _undo(deployment)
+            try:
+                with uninterrupted():
+                    yield from _undo(deployment)
+            except FarmError as error:  # The first error is the one to mend.
+                text = f"the modules are not restored: {error.cause}. Run `farmctl deploy --abort` later"
+                yield Progress("back", text, kind="warning")
             raise
         with uninterrupted():
             yield from change_modules(cluster, plan.after_files)

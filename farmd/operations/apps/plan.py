@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import pwd
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -11,6 +10,7 @@ from ipaddress import ip_address
 from pathlib import Path
 
 from farmd.apps import layout
+from farmd.apps.account import is_user_taken, listening_ports
 from farmd.apps.jobs import schedule_errors
 from farmd.apps.translation import application_of, module_changes, module_values, with_both
 from farmd.base.errors import ConfigError
@@ -60,12 +60,12 @@ def plan_release(cluster: Clients, text: str, path: Path = Path(APP_FILE), vip: 
     both = app
     with suppress(ConfigError):  # There is no release, or an older farmd has accepted it.
         both = with_both(parse_app(old_text), app)
-    before_files = module_changes(both, modules) | _proxy_change(cluster, app.name, modules, vip)
+    before_files = module_changes(both, modules, listening_ports()) | _proxy_change(cluster, app.name, modules, vip)
     between = {name: module_text for name, module_text in modules.items() if name not in before_files}
     between |= {name: module_text for name, module_text in before_files.items() if module_text}
     plan = AppPlan(app, modules, before_files, module_changes(app, between), has_release=bool(old_text))
-    if plan.is_new:
-        _refuse_foreign_user(app.name)
+    if plan.is_new and is_user_taken(app.name):
+        raise findings.APPLICATION_USER_TAKEN.error(application=app.name, user=layout.user(app.name))
     if before_files:
         patient_client(cluster).compare_configuration(module_tomls=before_files, ask_all=True)
     return plan
@@ -144,10 +144,3 @@ def _proxy_change(cluster: Clients, name: str, modules: Mapping[str, str], vip: 
             raise findings.APPLICATION_NEEDS_VIP.error(application=name)
         vip = candidates[0]
     return {PROXY_MODULE: proxy_module_text(vip)}
-
-
-def _refuse_foreign_user(name: str) -> None:
-    """Raise Refused if this node has the user of the new application `name`, but not from farmd."""
-    with suppress(KeyError):
-        if pwd.getpwnam(layout.user(name)).pw_dir != str(layout.home(name)):
-            raise findings.APPLICATION_USER_TAKEN.error(application=name, user=layout.user(name))

@@ -107,6 +107,13 @@ def test_each_application_keeps_a_pair_of_ports_of_its_own():
     assert [module(modules, name).site.port for name in ("shop", "blog")] == [20004, 20006]
 
 
+def test_only_a_new_application_avoids_the_ports_of_other_programs():
+    modules = module_changes(app(), {}, busy_ports={20000, 20003})
+
+    assert module(modules, "shop").site.port == 20004
+    assert module_changes(app(), modules, busy_ports={20004}) == {}
+
+
 @pytest.mark.parametrize(("name", "text"), [("shop", 'services = ["shop"]'), ("shop", ""), ("shop-jobs", "")])
 def test_a_module_that_somebody_wrote_is_not_replaced(name, text):
     with raises_kind(APPLICATION_NAME_TAKEN, module=name):

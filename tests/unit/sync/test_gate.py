@@ -51,3 +51,12 @@ def test_each_state_has_its_finding(state, changes, expected, code):
     gate.record_status(said(state, sure_ns=1, changes=changes))
 
     assert (standing(gate), [one.kind.code for one in gate.findings("node1", has_lease=True)]) == (expected, [code])
+
+
+def test_an_unfit_path_closes_the_gate_only_for_those_who_need_it():
+    gate = SyncGate()
+    gate.record_status(said("not-reloaded", sure_ns=150))
+
+    assert [standing(gate.without(paths)) for paths in ({"/srv"}, {"/other"})] == ["open", "closed"]
+    gate.record_status(said(sure_ns=150, away_ns=200))
+    assert standing(gate.without({"/srv"})) == "closed"
