@@ -33,7 +33,10 @@ _DATABASES = (
     "servers/recover servers/restored servers/shutdown servers/standby_drill servers/two_mirrors "
     "servers/backups servers/total_loss servers/updates servers/wrong_settings"
 )
-_SHARED_PATHS = "lab/deploy lab/sync servers/caddy servers/deployments servers/django servers/sync servers/wordpress"
+_SHARED_PATHS = (
+    "lab/deploy lab/sync servers/application* servers/caddy servers/deployments servers/django "
+    "servers/sync servers/wordpress"
+)
 _CHANGES = "lab/apply lab/reload lab/rules lab/timing lab/undo lab/upgrade"
 _JOINING = "lab/nodes lab/numbers servers/cluster servers/joining servers/pair"
 _PACKAGE = (
@@ -72,6 +75,7 @@ SUBJECTS = {
     "farmd/host": f"{_NETWORK} {_MODULES} lab/balancing servers/transient_units servers/updates",
     # Applications and their data.
     "farmd/modules": f"{_MODULES} {_DATABASES}",
+    "farmd/apps": "servers/application*",
     "farmd/checks": f"{_MODULES} lab/floating lab/keepalived",
     "farmd/mirror": f"{_DATABASES} mirror/* sim/mirror/* sim/joint/*",
     "farmd/_mirrorfs.pyi": "",
