@@ -47,11 +47,11 @@ def make_account(name: str) -> None:
 def remove_account(name: str) -> None:
     """Remove the user and the folders of the application `name`, whose processes have ended.
 
-    Once it has had a release, its folders move to `layout.REMOVED`, because it may have written data into them. Only
-    root can enter there: the next user may get the same number.
+    If they hold any file, they move to `layout.REMOVED`: the application, or a person before it, may have written it.
+    Only root can enter there: the next user may get the same number.
     """
     shutil.rmtree(layout.health_file(name).parent, ignore_errors=True)
-    if layout.prepared_mark(name).exists():
+    if any(files for _, _, files in os.walk(layout.top_folder(name))):
         layout.REMOVED.mkdir(0o700, exist_ok=True)
         layout.top_folder(name).rename(layout.REMOVED / f"{name}-{utc_text().replace(':', '')}")
     elif layout.top_folder(name).exists():
