@@ -40,7 +40,7 @@ from farmd.revisions.files import FARM_TOML
 T = TypeVar("T")
 
 ANSWER_S = 30.0
-_PRIMARY_S = 180.0
+_READY_S = 180.0
 _AGAIN_S = 0.3
 _SPOOL = "apply"
 
@@ -108,8 +108,11 @@ def apply_folder(run: Run[SpooledFolder, ApplyState]) -> Steps[None]:
     check_order(cluster, now, order)
     yield from rebuild.fetch_backups(cluster, _lacking_data(now, order, everything))
     if removed := _modules_to_remove(now, order):
-        yield from _commit(cluster, now, order, _parts_that_fit(cluster, now, order, everything))
-        check_order(cluster, read_in_force(cluster, farm_toml), order)
+        yield from _commit(cluster, now, order, parts := _parts_that_fit(cluster, now, order, everything))
+        now = read_in_force(cluster, farm_toml)
+        for module in (module for module in now.config.modules if module.name in parts and not module.has_one_owner):
+            yield from _await_ready(cluster.on(order.publisher), module.name)
+        check_order(cluster, now, order)
         for module in sorted(removed, key=lambda module: module.name != run.state.removing):
             run.state.removing = module.name
             run.save()
@@ -276,7 +279,8 @@ def _commit(cluster: Clients, now: InForce, order: FolderOrder, parts: Collectio
         yield from map(as_progress, rebuild.with_data_in_place(cluster, nodes, _lacking_data(now, order, parts), steps))
         now = read_in_force(cluster, now.config.path)
     for name, first in firsts.items():
-        yield from _await_primary(cluster.on(first), name)
+        yield from _await_ready(cluster.on(first), name)
+        yield Progress("primary", f"{name} has begun with the data of {first}", first)
     for node, restored in rebuild.restored_shared_paths(cluster, order.restores).items():
         in_force = [shared.path for shared in now.config.shared if shared.path in restored]
         if paths := (yield from unpublished_paths(cluster.on(node), in_force, ANSWER_S)):
@@ -294,19 +298,20 @@ def _commit(cluster: Clients, now: InForce, order: FolderOrder, parts: Collectio
         retry(plan, ANSWER_S, lambda error: is_restarting(error) or PROXY_TARGET_SILENT.matches(error), _AGAIN_S)
 
 
-def _await_primary(first: Clients, name: str) -> Steps[None]:
-    """Wait until the new mirror module `name` serves on its `first` primary, or has moved on. Raises FarmError."""
-    state = f"{first.node} does not answer"
+def _await_ready(node: Clients, name: str) -> Steps[None]:
+    """Wait until the module `name` is ready on `node`, unless it is not meant to run there. Raises FarmError."""
+    state = f"{node.node or 'farmd'} does not answer"
 
-    def serves() -> bool:
-        """Return whether the module has a primary, and remember its state for messages."""
+    def is_ready() -> bool:
+        """Return whether the module serves or stands by, and remember its state for messages."""
         nonlocal state
         with suppress(FarmError):  # Its farmd restarts for the change.
-            module = first.client().module(name).data
-            state = condition(module)
-            return module["serving"] or module["state"] == "SECOND"
+            state = condition(module := node.client().module(name).data)
+            is_left_off = module["mode"] != "mirror" and not (
+                module["wanted"] or module["trouble"] or module["waits_for"]
+            )
+            return module["serving"] or module["state"] == "SECOND" or is_left_off
         return False
 
-    if not (yield from wait(serves, _PRIMARY_S, what=f"{name} on {first.node}", why=lambda: f": {state}")):
+    if not (yield from wait(is_ready, _READY_S, what=name, why=lambda: f": {state}")):
         raise MODULE_DID_NOT_START.error(module=name, cause=state)
-    yield Progress("primary", f"{name} has begun with the data of {first.node}", first.node or "")

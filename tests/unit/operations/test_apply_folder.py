@@ -57,7 +57,7 @@ class Farmd:
     def __init__(self, top):
         self.folder, self.farm_toml = top / "cluster", top / "etc/farm.toml"
         self.number, self.log, self.questions = 1, [], []
-        self.failing, self.replicas = set(), []
+        self.failing, self.waiting, self.replicas = set(), set(), []
         members = [f'[[member]]\nname = "node{n + 1}"\nnumber = {n}\naddresses = ["192.0.2.{n + 1}"]\n' for n in (0, 1)]
         text = f'[farm]\nname = "web"\n{"".join(members)}[node]\nname = "node1"\nstate_dir = "{top}/state"\n'
         files = {"farm.toml": text, "farm.key": KeyRing.new().render(), "ca.pem": "", "modules/site/module.toml": SITE}
@@ -117,6 +117,8 @@ class Farmd:
         state = "STOP" if name in self.failing or f"stop {name}" in self.log else "UP"
         trouble = "it has ended" if name in self.failing else ""
         well = {"readiness": "Ready", "waits_for": "", "checks": [], "services": [], "serving": True, "wanted": True}
+        if name in self.waiting:
+            well |= {"readiness": "NotReady", "serving": False, "waits_for": "its unit is missing"}
         return answer(name=name, mode=mode, state=state, trouble=trouble, **well)
 
     def mirrors(self):
@@ -170,6 +172,16 @@ def test_a_proxy_before_a_port_that_stays_closed_does_not_replace_the_site(farmd
 
 def test_an_application_that_does_not_start_does_not_replace_the_site(farmd):
     farmd.failing.add("app")
+
+    with raises_kind(MODULE_DID_NOT_START):
+        farmd.apply(BEHIND_PROXY, prunes=True)
+
+    assert farmd.log == ["app site"]
+
+
+def test_an_application_that_still_waits_does_not_replace_the_site(farmd, monkeypatch):
+    monkeypatch.setattr(apply_folder, "_READY_S", 0)
+    farmd.waiting.add("app")
 
     with raises_kind(MODULE_DID_NOT_START):
         farmd.apply(BEHIND_PROXY, prunes=True)
