@@ -194,10 +194,13 @@ def _hold(run: RestoreRun) -> Steps[None]:
         raise restoring.RESTORE_TASK_FAILED.error(cause=f"{restore.node} is no longer the primary of {name}")
     client = run.cluster.patient(ANSWER_S).on(restore.node).client()
     despite_restarts(partial(client.order_mirror, name, "begin-restore", {}))
+    idle_polls = 0
 
     def is_stopped() -> bool:
-        """Return whether the application has ended on the primary."""
-        return has_ended(client.module(name).data)
+        """Return whether the application has ended. Once is not enough: it may pause between two failed starts."""
+        nonlocal idle_polls
+        idle_polls = idle_polls + 1 if has_ended(client.module(name).data) else 0
+        return idle_polls > 1
 
     if not (yield from wait(is_stopped, _STOP_S, what=f"{name} to stop", every_s=_POLL_S)):
         raise restoring.RESTORE_TASK_FAILED.error(cause=f"{name} has not stopped within {duration(_STOP_S)}")
