@@ -10,12 +10,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
+from operator import methodcaller
 
 from farmd.apps import layout
 from farmd.base.errors import FarmError, NotFound
 from farmd.base.phrases import listed
-from farmd.client import Client
 from farmd.findings.catalogue.secrets import SECRET_CHANGE_UNDONE
 from farmd.model.answers import ModuleData
 from farmd.model.rolling import CHECK_S, DRAIN_S, START_S
@@ -148,7 +147,7 @@ class _SecretTrial:
         modules = []
         for name in (self._application, layout.jobs_module(self._application)):
             with suppress(NotFound):
-                modules.append(self._roll.leases.ask(node, partial(Client.module, name=name)).data)
+                modules.append(self._roll.leases.ask(node, methodcaller("module", name)).data)
         return modules
 
 

@@ -98,7 +98,7 @@ SUBJECTS = {
     "farmd/daemon/mirrors": f"{_DATABASES} mirror/supervised",
     "farmd/daemon/modules": f"{_MODULES} {_DATABASES} {_SHARED_PATHS} servers/proxy",
     "farmd/daemon/network": f"{_NETWORK} {_BALANCING} lab/drained lab/long_connections lab/notice servers/proxy",
-    "farmd/access": _CONSOLE,
+    "farmd/access": f"{_CONSOLE} servers/application_access",
     "farmd/joining": _JOINING,
     "farmd/metrics": "metrics/* servers/monitoring",
     "farmd/revisions": f"{_CHANGES} released/*",
@@ -114,7 +114,7 @@ SUBJECTS = {
         "servers/console servers/growth servers/keepalived servers/previous servers/recover sim/operations/*"
     ),
     "farmd/console": _CONSOLE,
-    "farmd/web": f"{_CONSOLE} servers/joining",
+    "farmd/web": f"{_CONSOLE} servers/joining servers/application_access",
     "farmd/doctor": "lab/doctor lab/timing",
     "farmd/trace": "lab/trace",
     "farmd/install": _PACKAGE,

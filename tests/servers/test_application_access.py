@@ -141,7 +141,7 @@ def cluster(module_servers, package, tmp_path_factory):
     install_on_all(lab, package)
     for node in NODES:
         sh(lab, node, "systemctl disable --now nginx")
-    type_in(lab, "node1", f"farmctl init --vip {VIP}")
+    type_in(lab, "node1", f"farmctl init --vip {VIP} --timing slow")
     for node in NODES[1:]:
         type_in(lab, node, f"farmctl join {lab.plan.host('node1').addresses[0].ip} TOKEN")
     env_file = render_for_systemd(AWKWARD).replace("\r", "\\r") + "export GREETING=hello\r\n"
