@@ -36,7 +36,7 @@ from farmd.findings.catalogue.tools import (
 )
 from farmd.findings.catalogue.usage import AUTHENTICATOR_IS_LOCAL, CERTBOT_TOKEN_MISSING
 from farmd.model.sync import CONSOLE_LINK
-from farmd.operations.progress import retry, run, wait
+from farmd.operations.progress import is_restarting, retry, run, wait
 from farmd.operations.sync import sync
 
 _PROXIES_S = 3.0
@@ -45,7 +45,8 @@ _HOOK = "farmctl certbot --hook"
 _OWN_AUTHENTICATOR = re.compile(r"-a$|--authenticator|--dns-|--manual-auth-hook")
 _NAMES_DOMAINS = re.compile(r"-[dc]|--(domain|cert-name|csr|config(=|$))")
 _DEPLOYMENT_S = 1800.0
-"""A deployment keeps all shared paths locked, so a hook waits this long for one."""
+"""A deployment keeps all shared paths locked, so a publication waits this long for one."""
+_AGAIN_S = 1.0
 _LOCAL_AUTHENTICATORS = ("--webroot", "--standalone", "--nginx", "--apache")
 _TOKEN = re.compile(r"[A-Za-z0-9_-]+")
 _AGENT_S, _TOKEN_S = 60.0, 86400
@@ -91,18 +92,37 @@ def certbot(
         raise CERTBOT_NOT_SHARED_YET.error()
     folder = _certbot_directory(session)
     assert folder is not None
-    session.follow(sync(session, "publish", [str(folder)], accept=accept, note="before certbot"))
+    _publish(session, folder, "before certbot", accept)
     if only_registers:
         _register(session, folder, arguments)
         return
     environment = os.environ | {"FARMCTL_SOCKET": str(session.socket)} | ({"FARMD_CONSOLE": "1"} if console else {})
     status = subprocess.run(_certbot_command(folder, arguments), env=environment, check=False).returncode
     # certbot goes on if a hook fails. And it calls none if it keeps a certificate, or fails early.
-    session.follow(sync(session, "publish", [str(folder)], note="after certbot"))
+    _publish(session, folder, "after certbot")
     if status:
         raise CERTBOT_FAILED.error(status=status, folder=folder / CERTBOT_CHALLENGES)
     if console and not (folder / CONSOLE_LINK).is_symlink():
         raise CERTIFICATE_NOT_RENEWED.error()
+
+
+def _publish(
+    session: Session, folder: Path, note: str, accept: Sequence[str] | None = None, *, is_silent: bool = False
+) -> None:
+    """Publish certbot's directory `folder` to all nodes with `note`. Waits for a deployment, and for farmd's restart.
+
+    `accept` are the losses that the publication may cause.
+    """
+
+    def publish() -> None:
+        """Try the publication once."""
+        steps = sync(session, "publish", [str(folder)], accept=accept, note=note)
+        if is_silent:
+            run(steps)
+        else:
+            session.follow(steps)
+
+    retry(partial(retry, publish, _AGENT_S, is_restarting, _AGAIN_S), _DEPLOYMENT_S, SYNC_BUSY.matches, _AGAIN_S)
 
 
 def _register(session: Session, folder: Path, arguments: Sequence[str]) -> None:
@@ -116,8 +136,8 @@ def _register(session: Session, folder: Path, arguments: Sequence[str]) -> None:
         argv = ["certbot", "register", "--config-dir", str(folder), "--no-eff-email", *arguments]
         if status := subprocess.run(argv, check=False).returncode:
             raise ACCOUNT_NOT_MADE.error(status=status)
-        session.follow(sync(session, "publish", [str(folder)], note="ACME account"))
-    say("The cluster has an ACME account. farmd gets and renews the certificates for all host names of its sites.")
+        _publish(session, folder, "ACME account")
+    print_note("The cluster has an ACME account. farmd gets and renews the certificates for its sites by itself.")
 
 
 def _certbot_command(folder: Path, arguments: Sequence[str]) -> list[str]:
@@ -133,9 +153,12 @@ def _certbot_command(folder: Path, arguments: Sequence[str]) -> list[str]:
     return [*words, *arguments]
 
 
-def _certbot_directory(session: Session) -> Path | None:
-    """Return this node's directory of certbot's shared path, or None if farmd reports no such path."""
-    paths = session.client().sync().data["paths"]
+def _certbot_directory(session: Session, restart_s: float = 0.0) -> Path | None:
+    """Return this node's directory of certbot's shared path, or None if farmd reports no such path.
+
+    Waits up to `restart_s` for a farmd that does not answer.
+    """
+    paths = retry(lambda: session.client().sync(), restart_s, is_restarting, _AGAIN_S).data["paths"]
     return next((Path(path["directory"]) for path in paths if path["is_certbots"]), None)
 
 
@@ -174,7 +197,7 @@ def _run_hook(session: Session, hook: str) -> None:
     `auth` writes the HTTP-01 token and `cleanup` deletes it; both publish only after certbot's last challenge. Prints
     nothing, since certbot reports all output of a hook.
     """
-    if (folder := _certbot_directory(session)) is None:
+    if (folder := _certbot_directory(session, _AGENT_S)) is None:
         raise CERTBOT_NOT_SHARED.error()
     with writing(folder, "Make room there"):
         if hook == "deploy":
@@ -183,8 +206,7 @@ def _run_hook(session: Session, hook: str) -> None:
             _set_token(folder / CERTBOT_CHALLENGES, is_there=hook == "auth")
     if hook == "deploy" or os.environ.get("CERTBOT_REMAINING_CHALLENGES", "0") == "0":
         # A node that died in an earlier renewal has changes left. They must not keep the certificate from renewal.
-        publish = partial(sync, session, "publish", [str(folder)], accept=["overwrite"], note=f"certbot: {hook}")
-        retry(lambda: run(publish()), _DEPLOYMENT_S, SYNC_BUSY.matches, 1.0)
+        _publish(session, folder, f"certbot: {hook}", ["overwrite"], is_silent=True)
         if hook == "auth" and session.client().status().data.get("proxies"):
             time.sleep(_PROXIES_S)
 
