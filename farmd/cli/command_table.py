@@ -91,7 +91,7 @@ COMMANDS = {
     "apply": Listed("cluster.configuration", "./cluster --dry-run"),
     "history": Listed("cluster.history", "release"),
     "rollback": Listed("cluster.history", "7"),
-    "patch": Listed("cluster.patch", "--reboot -- apt-get -y upgrade"),
+    "patch": Listed("cluster.patch", "--update --reboot"),
     "upgrade": Listed("cluster.upgrade", "./farmd_0.9.0_amd64.deb"),
     "init": Listed("cluster.init", "--vip 192.0.2.100 --port 80"),
     "invite": Listed("cluster.init"),
