@@ -44,13 +44,13 @@ class NodeCost:
 
 
 class NodeMeter:
-    """Measures a server from now on."""
+    """Measures the units of a server whose names match `pattern`, from now on."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: Server, pattern: str = "farm*.service") -> None:
         path = Path(f"/proc/{server.pid()}/cgroup").read_text().rpartition("::/")[2].strip()
         top = next(folder for folder in _CGROUPS if (folder / "cgroup.procs").exists())
         system = (top / path).parent / "system.slice"
-        self.units = sorted(system.rglob("farm*.service"))
+        self.units = sorted(system.rglob(pattern))
         assert self.units, f"{system} has no unit of farmd"
         self._agents = []
         for pid in self._pids():
