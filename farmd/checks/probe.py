@@ -46,6 +46,8 @@ class ModuleProbe:
 
     keeps_time = False
     """`poll` itself raises TimeoutError at the check's timeout. Otherwise the caller bounds the time."""
+    polls_in_step = False
+    """All such checks with one interval poll in the same moment, because they share their work."""
     blinding_redirect = ""
     """The URL to which the check is redirected, if its good polls end in a redirect and so see no page."""
 

@@ -4,6 +4,8 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
+from math import inf
 
 from farmd.base.errors import FarmError
 from farmd.checks.probe import CheckFailed, CheckNotRun, ComingBack, ModuleProbe
@@ -12,16 +14,46 @@ from farmd.host import processes, systemd
 _ANSWER_S = 3.0
 """How long a poll waits for systemd while the main process lives. Shorter than the check's own timeout."""
 _STATUS_S = 5.0
+_LIST_LASTS_S = 1.0
+
+
+class _RunningServices:
+    """The list of systemd's running services. Checks that poll together share one, because each costs a process."""
+
+    def __init__(self) -> None:
+        self._listing: asyncio.Task[list[str]] | None = None
+        self._asked_s = -inf
+
+    async def has(self, unit: str) -> bool:
+        """Return whether systemd has listed `unit` as running within the last second; False if it gives no list."""
+        loop = asyncio.get_running_loop()
+        if self._listing is None or self._listing.get_loop() is not loop or loop.time() > self._asked_s + _LIST_LASTS_S:
+            self._listing = loop.create_task(self._list(), name="running services")
+            self._asked_s = loop.time()
+        return unit.removesuffix(".service") in await asyncio.shield(self._listing)
+
+    async def _list(self) -> list[str]:
+        """Return the names of the running services, or none if systemd cannot be asked."""
+        with suppress(FarmError, OSError, RuntimeError):
+            return await systemd.running() if systemd.present() else []
+        return []
+
+
+_RUNNING = _RunningServices()
 
 
 class ServiceCheck(ModuleProbe):
     """Checks that one systemd unit runs."""
+
+    polls_in_step = True
 
     def __init__(self, unit: str) -> None:
         self._unit = unit
         self._pid = 0
         self._daemons: tuple[int, ...] = ()
         self._last_good: systemd.UnitState | None = None
+        self._is_calm = False
+        """The last poll has found the unit running with one main process, so the shared list can confirm that."""
 
     async def poll(self) -> str:
         """Check that the systemd unit runs, and return a message with its main process.
@@ -30,8 +62,12 @@ class ServiceCheck(ModuleProbe):
         not answer, the check passes while the known main process lives; if none is known, it raises CheckNotRun.
         """
         lives = bool(self._pid and processes.find(self._pid))
+        is_calm, self._is_calm = self._is_calm and lives, False
         try:
             async with asyncio.timeout(_ANSWER_S if lives else None):
+                if is_calm and await _RUNNING.has(self._unit):
+                    self._is_calm = True
+                    return f"{self._unit} runs as process {self._pid}"
                 unit = await systemd.show(self._unit)
         except (FarmError, TimeoutError) as error:
             if lives and processes.find(self._pid):  # systemd is being upgraded, say. That says nothing about the unit.
@@ -52,7 +88,12 @@ class ServiceCheck(ModuleProbe):
             raise CheckFailed(f"{self._unit} {unit.why_not_running}")
         await self._check_daemons(unit)
         self._last_good = unit
+        self._is_calm = not unit.daemons
         return f"{self._unit} runs{f' as process {unit.main_pid}' if unit.main_pid else ''}"
+
+    def expire(self) -> None:
+        """Have the next poll ask systemd about this very unit."""
+        self._is_calm = False
 
     async def _check_daemons(self, unit: systemd.UnitState) -> None:
         """Raise CheckFailed if `unit` is active although its daemon has died, as happens with init scripts."""

@@ -271,8 +271,9 @@ class CheckWatch:
         if interval_s is None:
             keeps_pace = self._steady.settled or (self._pace.is_even and self.state is not ResourceState.INIT)
             interval_s = self._pace.interval_s if keeps_pace else self._pace.interval_s / _QUICKER
-        interval_s *= random.uniform(0.9, 1.1)  # Or all checks would poll in the same moment forever.
-        if interval_s > 5 * _TOGETHER_S:
+        if self._check.polls_in_step and self._steady.settled and interval_s == self._pace.interval_s:
+            interval_s = to_next(interval_s)
+        elif (interval_s := interval_s * random.uniform(0.9, 1.1)) > 5 * _TOGETHER_S:  # Or all would always coincide.
             interval_s = to_next(_TOGETHER_S, interval_s)
         await asyncio.sleep(min(_LEAST_S, interval_s))
         with suppress(TimeoutError):

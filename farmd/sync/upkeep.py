@@ -27,6 +27,7 @@ QUIET_S = 2.0
 _POLL_S = 0.25
 _ASK_S, _ASK_SOON_S = 5.0, 0.25
 _RETRY_S = 15.0
+_APPLICATION_S = 10.0
 _FLUSH_S = 30.0
 """The kernel writes its cache out about as often, so this adds little."""
 _SCAN_S, _BLIND_SCAN_S = 600.0, 30.0
@@ -121,6 +122,8 @@ class SyncUpkeep:
         for tree in node.trees.values():
             if tree.has_switched and now_s - node.ended_s < QUIET_S:
                 continue
+            if tree.config.application and not self._has_work(tree, now_s):
+                continue
             before = tree.live.local
             record = node.ledger[tree.path]
             with suppress(FarmError), node.locked(SyncWork.LOOKING, 0):
@@ -137,6 +140,15 @@ class SyncUpkeep:
                     with suppress(OSError):
                         node.flush_changes(tree)
         return _POLL_S
+
+    def _has_work(self, tree: SharedTree, now_s: float) -> bool:
+        """Return whether the application's `tree` needs `_inspect` now. Nobody waits to hear of its local changes."""
+        record = self._node.ledger[tree.path]
+        is_owed = tree.is_untidy or tree.store.has_garbage or record.owes_reload or record.boot != self._node.boot
+        if is_owed or now_s - self._scanned_s[tree.path] > _APPLICATION_S:
+            self._scanned_s[tree.path] = now_s
+            return True
+        return False
 
     def _inspect(self, tree: SharedTree, now_s: float) -> None:
         """Tidy `tree`, retry a reload that it is owed, update its local changes, and prune its store.

@@ -26,6 +26,8 @@ class VersionedReport:
 
     report: EngineReport
     version: str | None = None
+    maps: Annotated[int, SPARSE] = 0
+    """Names the report's view and bitmaps, for `GetReport.known_maps`. An engine of release 43bfc5d9 sends none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +52,9 @@ class EngineCall(DeclaredCall[Reply]):
 
 
 class GetReport(EngineCall[VersionedReport], name="report"):
-    """Return the engine's state."""
+    """Return the engine's state. Its view and bitmaps are left out if they still are the `known_maps`."""
+
+    known_maps: Annotated[int, SPARSE] = 0
 
 
 class TakePauses(EngineCall[SeenPauses], name="pauses"):

@@ -48,7 +48,7 @@ from farmd.cluster.engine.offers import Offers
 from farmd.cluster.engine.pauses import watch_pauses
 from farmd.cluster.engine.promise_file import PromiseFile
 from farmd.cluster.engine.realtime import OverloadGuard, go_realtime
-from farmd.cluster.engine.report import EngineReport, PeerReport
+from farmd.cluster.engine.report import EngineReport, PeerReport, SentMaps
 from farmd.cluster.engine.settings.engine_config import TRAFFIC_WANTED, UNWRITTEN, VOTE_WANTED, EngineConfig, name_in
 from farmd.cluster.engine.settings.fingerprint import fingerprint
 from farmd.cluster.engine.stopping import GentleStop
@@ -122,6 +122,7 @@ class Engine:
         self._filter, self._tables = FilterWriter(controls.bitmaps), controls.tables
         self._put_in_place, self._transport = controls.put_in_place, transport
         self._boot, start = BootId(secrets.randbits(64)), start or EngineStart()
+        self._sent_maps = SentMaps()
         newest, *older = start.configs or (EngineConfig.of(config, ring.hash_key),)
         before = older[0].settings if older else None
         self._is_successor = handover is not None
@@ -447,7 +448,8 @@ class Engine:
         now = self._catch_up() if isinstance(call, _DECIDING) else boot_ns()
         match call:
             case calls.GetReport():
-                return call.reply(calls.VersionedReport(self._report(now), __version__))
+                report = self._sent_maps.shorten(self._report(now), call.known_maps)
+                return call.reply(calls.VersionedReport(report, __version__, self._sent_maps.number))
             case calls.TakePauses():
                 return call.reply(self._pauses.take(now))
             case calls.ExchangeTraffic():

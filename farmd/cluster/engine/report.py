@@ -4,9 +4,10 @@
 from __future__ import annotations
 
 import base64
+import secrets
 import zlib
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from itertools import repeat
 from typing import Annotated, Any, Self
@@ -120,6 +121,21 @@ class EngineReport:
         """Return why `node` last reported itself unavailable for `group`; `Unavailability.NONE` if it did not."""
         causes = next((peer.unavailable for peer in self.peers if peer.id == node), ())
         return causes[group] if group < len(causes) else Unavailability.NONE
+
+
+class SentMaps:
+    """Leaves the view and the bitmaps out of a report if the daemon has them. They are large, and seldom change."""
+
+    def __init__(self) -> None:
+        self._maps: object = None
+        self.number = 0
+        """Names the maps of the last report. It is random, so that no other engine's number is taken for it."""
+
+    def shorten(self, report: EngineReport, known: int) -> EngineReport:
+        """Update `number` for `report`, and return the report, without its maps if the daemon has them as `known`."""
+        if (maps := (report.view, report.bitmaps)) != self._maps:
+            self._maps, self.number = maps, 1 + secrets.randbits(52)
+        return replace(report, view=None, bitmaps=()) if known == self.number else report
 
 
 def _encode_bitmaps(bitmaps: Bitmaps) -> list[str]:

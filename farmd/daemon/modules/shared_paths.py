@@ -182,11 +182,11 @@ class SharedPaths(Controller):
         """
         if not self._engine.goes_by_our_config(report):
             return
-        config = self._config
+        config, are_all_fit = self._config, self._gate.is_open
         for group in self._gated:
             is_job = config.groups[group].name in config.single
             runs_here = is_job and report.view is not None and report.view.weights[group][config.me.id]
-            self._eligibility.report(group, _CONDITION, MET if runs_here else self._condition(group))
+            self._eligibility.report(group, _CONDITION, MET if are_all_fit or runs_here else self._condition(group))
         await self._eligibility.flush(report, *self._gated)
 
     async def _end_leftover_agent(self) -> StepResult:

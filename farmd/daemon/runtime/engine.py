@@ -102,6 +102,8 @@ class EngineSupervisor(EngineClient):
         self._is_first_engine = True
         """False once this farmd has replaced an engine. The next reads farm.toml itself, and may find a later edit."""
         self._link: Line | None = None
+        self._whole_answer: calls.VersionedReport | None = None
+        """The engine's last report that had the view and the bitmaps."""
         self._first_engine_in_use = asyncio.Event()
         """Set when farmd has taken its first engine into use."""
         self._waits_until_s = time.monotonic() + _FIRST_S
@@ -159,7 +161,7 @@ class EngineSupervisor(EngineClient):
 
     async def report(self) -> EngineReport:
         """Return the engine's report, padded or cut to as many groups as our configuration has."""
-        report = await _report(await self._require_link())
+        report = await self._fetch_report(await self._require_link())
         view, groups = report.view, len(self._config.groups)
         if view is None or self.goes_by_our_config(report):
             return report
@@ -167,6 +169,15 @@ class EngineSupervisor(EngineClient):
         weights, owners = view.weights + (bytes(MAX_NODES),) * groups, view.owners + (NO_OWNERS,) * groups
         view = replace(view, weights=weights[:groups], owners=owners[:groups])
         return replace(report, view=view, bitmaps=(report.bitmaps + (CLOSED,) * groups)[:groups])
+
+    async def _fetch_report(self, link: Line) -> EngineReport:
+        """Fetch the report of the engine at `link`, and complete it with the maps that have not changed."""
+        known = self._whole_answer
+        answer = await calls.GetReport(known.maps if known else 0).send(link.ask)
+        if known and known.maps and answer.maps == known.maps:
+            return replace(answer.report, view=known.report.view, bitmaps=known.report.bitmaps)
+        self._whole_answer = answer
+        return answer.report
 
     def goes_by_our_config(self, report: EngineReport) -> bool:
         """Return whether the view in `report` uses our configuration, so that its group numbers are ours.
@@ -233,7 +244,7 @@ class EngineSupervisor(EngineClient):
         if there is a majority, KernelError if the voter set cannot be written.
         """
         link = await self._require_link()
-        report, me = await _report(link), self._config.me
+        report, me = await self._fetch_report(link), self._config.me
         serves = report.has_lease
         async with self._disk:
             stored = self._configs.store.voter_set()
@@ -384,8 +395,3 @@ def waits_in_vain(report: EngineReport, config: FarmConfig) -> bool:
     """
     is_new = not report.founded and report.view is None and not any(peer.leased for peer in report.peers)
     return is_new and not report.voters.voter_set.voters <= {member.id for member in config.members}
-
-
-async def _report(link: Line) -> EngineReport:
-    """Fetch the report of the engine at `link`, as it is."""
-    return (await calls.GetReport().send(link.ask)).report

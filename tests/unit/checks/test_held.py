@@ -4,13 +4,13 @@
 from __future__ import annotations
 
 import asyncio
-from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
 
 from farmd.checks import looping, watch
 from farmd.checks.looping import LoopingScript
+from farmd.checks.probe import ModuleProbe
 from farmd.checks.watch import CheckWatch, PollPace
 from farmd.model.runtime.resources import ResourceState
 from tests.unit.waiting import until
@@ -31,7 +31,8 @@ async def test_a_bad_look_counts_only_after_the_freeze(monkeypatch: pytest.Monke
     async def poll() -> str:
         return next(answers, "") or await asyncio.Future()
 
-    mirror, probe = Mirror(), SimpleNamespace(poll=poll, changed=asyncio.Event().wait, keeps_time=False)
+    mirror, probe = Mirror(), ModuleProbe()
+    probe.poll = poll
     check = CheckWatch(probe, PollPace(0.001, 0.001, rise=1, fall=1), Mock(), was_held=mirror.was_held)
     await until(lambda: mirror.questions > 3)
     assert (check.state, check.good) == (ResourceState.UP, True)
