@@ -12,7 +12,7 @@ def root(tmp_path, monkeypatch):
     monkeypatch.setattr(layout, "REMOVED", tmp_path / ".removed")
     monkeypatch.setattr(layout, "health_file", lambda _: tmp_path / "run/health")
     monkeypatch.setattr(account, "_run", lambda *_: None)
-    layout.folder("shop").mkdir(parents=True)
+    (tmp_path / "shop/release").mkdir(parents=True)
     return tmp_path
 
 
