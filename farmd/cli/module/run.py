@@ -19,6 +19,7 @@ from farmd.host import systemd
 
 _WAIT = 'trap : INT QUIT; "$@"; exit'
 """A shell stays the unit's main process, because systemd-run reports success for a command that SIGTERM has ended."""
+_ENDING_SIGNALS = (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM)
 
 
 @verb()
@@ -48,17 +49,24 @@ def run(
 
 
 def _run_unit(unit: str, argv: list[str]) -> int:
-    """Run the `systemd-run` command `argv`, and return its exit status. The `unit` ends when farmctl does."""
+    """Run the `systemd-run` command `argv`, and return its exit status, or 128 plus the signal that has ended farmctl.
 
-    def exit_by(number: int, _frame: object) -> None:
-        """Leave as a shell reports an end by the signal `number`."""
-        raise SystemExit(128 + number)
+    The `unit` ends with farmctl. Otherwise its command would go on, with nobody to read its output.
+    """
+    process = subprocess.Popen(argv)
+    received: list[int] = []
 
-    for number in (signal.SIGHUP, signal.SIGTERM):
-        signal.signal(number, exit_by)
-    with subprocess.Popen(argv) as process:
-        try:
-            status = process.wait()
-        finally:  # Else the command would go on without anybody who reads its output.
-            programs.run(["systemctl", "stop", "--", unit])
-    return status if status >= 0 else 128 - status
+    def end(number: int, _frame: object) -> None:
+        """Note the signal `number`, and end systemd-run, so that the unit is stopped."""
+        received.append(number)
+        process.terminate()
+
+    for number in _ENDING_SIGNALS:
+        signal.signal(number, end)
+    status = process.wait()
+    for number in _ENDING_SIGNALS:  # A second one may go to the whole process group, as from `timeout`.
+        signal.signal(number, signal.SIG_IGN)
+    if received or status < 0:
+        programs.run(["systemctl", "stop", "--", unit])
+        return 128 + (received[0] if received else -status)
+    return status
