@@ -101,8 +101,7 @@ def apply_folder(run: Run[SpooledFolder, ApplyState]) -> Steps[None]:
     cluster, farm_toml = run.cluster.patient(ANSWER_S), Path(run.order.farm_toml)
     now = read_in_force(cluster, farm_toml)
     order = _unspool(now.config.state_dir, run.order.name)
-    run.state.removing = run.state.removing or run.record.inherited.get("removing", "")
-    if run.state.removing not in order.removes:  # An earlier folder has stopped it.
+    if _stopped_module(run) not in order.removes:  # An earlier folder has stopped it.
         yield from _start_again(run)
     everything = (FARM_TOML, *order.changes)
     check_order(cluster, now, order)
@@ -113,7 +112,7 @@ def apply_folder(run: Run[SpooledFolder, ApplyState]) -> Steps[None]:
         for module in (module for module in now.config.modules if module.name in parts and not module.has_one_owner):
             yield from _await_ready(cluster.on(order.publisher), module.name)
         check_order(cluster, now, order)
-        for module in sorted(removed, key=lambda module: module.name != run.state.removing):
+        for module in sorted(removed, key=lambda module: module.name != _stopped_module(run)):
             run.state.removing = module.name
             run.save()
             yield from map(as_progress, remove_module(_node_with(cluster, now, module), farm_toml, module.name))
@@ -123,17 +122,23 @@ def apply_folder(run: Run[SpooledFolder, ApplyState]) -> Steps[None]:
     yield done("the folder is in force")
 
 
+def _stopped_module(run: Run[SpooledFolder, ApplyState]) -> str:
+    """Return the module that this operation, or the stopped one before it, may have stopped; "" if none."""
+    return run.state.removing or str(run.record.inherited.get("removing", ""))
+
+
 def _start_again(run: Run[SpooledFolder, ApplyState]) -> Steps[None]:
     """Start the module that was stopped for a removal which has not come, on each node that has it.
 
     Raises FarmError if a node is away, because the module may be stopped there.
     """
     failures = []
+    module = run.state.removing = _stopped_module(run)
     for node, member in run.members().items():
         try:
-            if run.state.removing and member["role"] == Role.NODE:
-                despite_restarts(partial(run.cluster.on(node).client().order_module, run.state.removing, "start"))
-                yield Progress("start", f"{node}: starts {run.state.removing} again", node)
+            if module and member["role"] == Role.NODE:
+                despite_restarts(partial(run.cluster.on(node).client().order_module, module, "start"))
+                yield Progress("start", f"{node}: starts {module} again", node)
         except FarmError as error:
             failures += [] if isinstance(error, NotFound) else [error]
     if failures:

@@ -32,11 +32,10 @@ class OperationBook:
 
     @property
     def open(self) -> list[OperationRecord]:
-        """The operations that run, and those that have stopped and were not replaced by a later one of their kind."""
+        """The operations that run, and those that have stopped, unless a later one of their kind runs."""
+        running = [record.kind for record in self._records.values() if record.is_running]
         return [
-            record
-            for record in self.records
-            if record.is_running or (record.is_open and self.find(record.kind) is record)
+            record for record in self.records if record.is_running or (record.is_open and record.kind not in running)
         ]
 
     def find(self, name: str) -> OperationRecord | None:
@@ -50,22 +49,34 @@ class OperationBook:
         if known is not None and known.rank >= record.rank:
             return known
         self._records[record.ident] = record
+        self._end_replaced(record.kind)
         for old in self.records[:-_KEPT]:
-            if not old.is_running and self.find(old.kind) is not old:
+            if not old.is_open and self.find(old.kind) is not old:
                 del self._records[old.ident]
-        return record
+        return self._records.get(record.ident, record)
+
+    def _end_replaced(self, kind: str) -> None:
+        """End each stopped operation of `kind` that a later one has replaced: by stopping, succeeding, or an abort.
+
+        A later one that merely fails, as a refused one does, leaves the stopped one and its finding in place.
+        """
+        is_replaced = False
+        for record in reversed([record for record in self.records if record.kind == kind and not record.is_running]):
+            if is_replaced and record.is_open:
+                self._records[record.ident] = ended(
+                    replace(record, state={}), "a later one has replaced it", record.deadline_s
+                )
+            is_replaced |= record.phase is not OperationPhase.FAILED or record.request == "abort"
 
     def new_record(self, now_s: float, **fields: Any) -> OperationRecord:
         """Return the record of an operation with these `fields` that begins at `now_s`. The book does not change."""
         begun_ms = max([int(now_s * 1000), *(int(ident) + 1 for ident in self._records)])
-        earlier = self.find(fields["kind"])
-        inherited = earlier.state if earlier is not None and earlier.is_open else {}
+        inherited = next((record.state for record in reversed(self.open) if record.kind == fields["kind"]), {})
         return OperationRecord(f"{begun_ms:015}", inherited=inherited, deadline_s=now_s + STEP_S, **fields)
 
     def lock(self, record: OperationRecord, holders: Iterable[OperationRecord], now_s: float) -> None:
-        """Give this node's lock to the run of `record`, and end the operations that it displaces.
+        """Give this node's lock to the run of `record`, and end each running operation whose leader is lost.
 
-        Those are each running one whose leader is lost, and each earlier one of its kind, which it replaces for good.
         `holders` are the records for which `holds_lock` is true. Raises Refused if another operation is among them, or
         another node has begun that run of the same operation.
         """
@@ -75,13 +86,10 @@ class OperationBook:
         known = self._records.get(record.ident, record)
         if known.run > record.run or (known.run == record.run and known.leader != record.leader):
             raise error_about(known, runner.OPERATION_TAKEN_OVER)
-        for other in self.records:
-            # The next run number outranks whatever that operation's leader saves behind a broken link.
-            displaced = replace(other, run=other.run + other.is_running)
-            if other.is_open and other.kind == record.kind and other.ident < record.ident:
-                self.merge(ended(replace(displaced, state={}), "a later one has replaced it", now_s))
-            elif other.is_running and other.ident != record.ident:
-                self.merge(ended(displaced, f"{other.leader} was lost", now_s))
+        for lost in self.records:
+            if lost.is_running and lost.ident != record.ident:
+                # The next run number outranks whatever its leader saves behind a broken link.
+                self.merge(ended(replace(lost, run=lost.run + 1), f"{lost.leader} was lost", now_s))
         self.merge(record)
 
     def save(self, record: OperationRecord) -> OperationRecord:

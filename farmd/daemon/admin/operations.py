@@ -146,6 +146,7 @@ class Operations(Controller):
         Its leader does that. If the leader is away, this node takes over, but it resumes nothing that holds the lock.
         A resumed operation gets `changes` in place of those fields of its order.
         """
+        name = next((record.ident for record in reversed(self.book.open) if record.kind == name), name)
         record = await self._refresh(self._find(name))
         if record.is_open and record.leader != self._me and self._config.member(record.leader):
             with suppress(PeerError, TimedOut):

@@ -222,3 +222,14 @@ async def test_a_node_that_was_away_learns_that_its_stopped_operation_is_replace
     await b.save(phase=OperationPhase.DONE)
     a.boot()
     assert await a.codes() == []
+
+
+async def test_a_refused_operation_does_not_hide_the_stopped_one_before_it(nodes):
+    a, b, c = nodes
+    await a.ask("POST", "/v1/operations", RESTART)
+    await a.save(state={"finished": ["b"]}, phase=OperationPhase.STOPPED, failure="it is wet")
+    await b.ask("POST", "/v1/operations", RESTART)
+    await b.save(phase=OperationPhase.FAILED, failure="it is refused")
+    assert [await node.codes() for node in nodes] == [["operation-stopped"]] * 3
+    await c.ask("POST", "/v1/operations/restart/abort", {})
+    assert [(record.state, record.request) for record in a.operations.book.open] == [({"finished": ["b"]}, "abort")]
