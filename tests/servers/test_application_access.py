@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Secrets and CI tokens on whole servers: what reaches the processes, and what an application's token cannot do."""
 
-import io
 import json
 import sys
 import tarfile
@@ -17,6 +16,7 @@ from farmd.model.cluster.nodes import Power
 from tests.servers.applications import sh
 from tests.servers.bytecode import install_on_all
 from tests.servers.terminal import type_in
+from tests.support.apps.archives import tar_entry, write_archive
 from tests.support.apps.secret_values import AWKWARD
 from tests.support.servers.cluster import wipe
 
@@ -106,12 +106,7 @@ class Cluster:
 
     def upload(self, changed=None, entries=()):
         """Send shop's files with those `changed`, and with more tar `entries`, by curl. Return its code and output."""
-        with tarfile.open(self.folder / "release.tar.gz", "w:gz") as tar:
-            for entry in entries:
-                tar.addfile(entry, io.BytesIO(bytes(entry.size)))
-            for name, text in (release_of("shop") | (changed or {})).items():
-                if text is not None:
-                    tar.addfile(tar_entry(name, size=len(text.encode())), io.BytesIO(text.encode()))
+        write_archive(self.folder / "release.tar.gz", release_of("shop") | (changed or {}), entries)
         curl = f"cd {self.folder}; curl -sS --fail-with-body --cacert ca.pem -H @token --data-binary @release.tar.gz"
         done = self.lab.exec("client1", ["sh", "-c", f"{curl} {self.url}/v1/applications/shop/deployments"])
         return done.returncode, done.stdout
@@ -125,13 +120,6 @@ def write_release(folder, files):
     for name, text in files.items():
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_text(text)
-
-
-def tar_entry(name, **attributes):
-    entry = tarfile.TarInfo(name)
-    for key, value in attributes.items():
-        setattr(entry, key, value)
-    return entry
 
 
 @pytest.fixture(scope="module")
@@ -230,35 +218,19 @@ def test_farmctl_deploys_from_a_machine_that_is_no_node_and_exits_as_the_deploym
 
 SHOP = release_of("shop")["farm-app.toml"]
 REFUSED = {
-    "another name": ({"farm-app.toml": APP.format(name="chat")}, [], "names chat"),
-    "a neighbour's host": ({"farm-app.toml": SHOP.replace("shop.example", "chat.example")}, [], "chat.example.com"),
-    "a new host": ({"farm-app.toml": SHOP.replace("shop.example", "bank.example")}, [], "bank.example.com"),
-    "a host with settings": ({"farm-app.toml": SHOP.replace('.com"', '.com\\n  x"')}, [], "not a host name"),
-    "a worker's name": ({"farm-app.toml": SHOP.replace("worker.mail", 'worker."a\\nUser=root"')}, [], "farm-app.toml"),
-    "a signal": ({"farm-app.toml": f'{SHOP}stop_signal = "SIGINT\\nUser=root"\n'}, [], "stop_signal"),
-    "a schedule": ({"farm-app.toml": f'{SHOP}[timer.a]\ncommand = "id"\nschedule = "daily\\nx"\n'}, [], "schedule"),
-    "a static prefix": ({"farm-app.toml": SHOP.replace("/static/", "/a { root /; } #/")}, [], "static"),
-    "a static folder": ({"farm-app.toml": SHOP.replace('"public"', '"../../chat/release"')}, [], "static"),
-    "a user": ({"farm-app.toml": f'user = "root"\n{SHOP}'}, [], "user"),
-    "a path upwards": ({"../../../../../../opt/escaped": "x"}, [], "outside of its folder"),
-    "an absolute path": ({"/opt/escaped": "x"}, [], "outside of its folder"),
-    "a file behind a link": ({"a/escaped": "x"}, [tar_entry("a", type=tarfile.SYMTYPE, linkname="/opt")], "a link"),
-    "a hard link": ({}, [tar_entry("a", type=tarfile.LNKTYPE, linkname="/etc/farmd/farm.key")], "outside"),
-    "a device": ({}, [tar_entry("a", type=tarfile.CHRTYPE, devmajor=1, devminor=3)], "no folder, file"),
-    "a linked farm-app.toml": (
-        {"farm-app.toml": None},
-        [tar_entry("farm-app.toml", type=tarfile.SYMTYPE, linkname="/var/lib/farmd/secrets/chat.env")],
-        "farm-app.toml",
-    ),
+    "names chat": {"farm-app.toml": APP.format(name="chat")},
+    "bank.example.com": {"farm-app.toml": SHOP.replace("shop.example", "bank.example")},
+    "outside of its folder": {"/opt/escaped": "x"},
 }
+"""By a part of the refusal. tests/unit/operations/test_uploaded_release.py has more."""
 
 
 def test_a_release_that_reaches_beyond_its_application_is_refused_and_changes_nothing(cluster):
     before = sh(cluster.lab, "node2", "farmctl history")
 
-    for case, (changed, entries, cause) in REFUSED.items():
-        code, output = cluster.upload(changed, entries)
-        assert (code, cause in " ".join(output.split()), "chat's own" in output) == (18, True, False), (case, output)
+    for cause, changed in REFUSED.items():
+        code, output = cluster.upload(changed)
+        assert (code, cause in " ".join(output.split())) == (18, True), output
 
     assert sh(cluster.lab, "node2", "farmctl history") == before
     assert sh(cluster.lab, "node2", "find /opt /var/tmp -name escaped -o -name 'farmd-release-*'") == ""
