@@ -74,7 +74,7 @@ SUBJECTS = {
     "farmd/traffic": f"{_BALANCING} browser/pages",
     "farmd/host": f"{_NETWORK} {_MODULES} lab/balancing servers/transient_units servers/updates",
     # Applications and their data.
-    "farmd/modules": f"{_MODULES} {_DATABASES}",
+    "farmd/modules": f"{_MODULES} {_DATABASES} servers/application_jobs",
     "farmd/apps": "servers/application*",
     "farmd/checks": f"{_MODULES} lab/floating lab/keepalived",
     "farmd/mirror": f"{_DATABASES} mirror/* sim/mirror/* sim/joint/*",
