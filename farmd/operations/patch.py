@@ -78,7 +78,7 @@ class _Patch:
             step = f"{error.next_step.rstrip('.')}. Then run `farmctl patch --resume`, or give up with `--abort`"
             left = f". Until then, the patch keeps {listed(state.drained)} drained" if state.drained else ""
             raise reworded(error, next_step=step + left) from error
-        if nodes := state.need_reboot:
+        if nodes := sorted(state.need_reboot):
             text = f"a reboot is due on {listed(nodes)}. Run `farmctl patch --reboot`"
             yield Progress("reboot-due", text, values={"nodes": nodes}, kind="warning")
         yield done(f"all nodes are patched: {listed(state.finished)}", self._me)

@@ -117,7 +117,7 @@ def test_a_drain_that_a_person_takes_over_from_a_stopped_patch_stays(site):
 
     assert (ended.returncode, drained(site)) == (0, ["node3"]), ended.stderr
     assert "node3: is healthy, and stays drained" in ended.stderr
-    site.run("node1", "farmctl undrain node3; farmctl status --wait; farmctl switchover db; farmctl status --wait")
+    site.run("node1", "farmctl undrain node3; farmctl status --wait")
 
 
 def test_the_guides_update_installs_a_new_kernel_keeps_an_edited_file_and_asks_for_the_reboot(site):
@@ -135,16 +135,14 @@ def test_the_guides_update_installs_a_new_kernel_keeps_an_edited_file_and_asks_f
     contents = [site.run(node, "cat /etc/sample.conf /boot/vmlinuz-2").split() for node in site.nodes]
     assert contents == [["2", "2"], ["mine", "2"], ["2", "2"]]
     assert re.findall(r"(node\d) has kept .* (\S+)", updated.stderr) == [("node2", "/etc/sample.conf.dpkg-dist")]
-    assert "a reboot is due on node3, node2 and node1" in updated.stderr
-    site.run("node1", "farmctl switchover db; farmctl status --wait")
+    assert "a reboot is due on node1, node2 and node3" in updated.stderr
 
 
 def test_a_worker_finishes_its_job_at_a_deployment_and_when_a_patch_drains_its_node(site):
     """The job outlasts the patience of the checks, and the time that an unhealthy service gets to stop."""
     site.run_on_all(WORKER)
     site.run("node1", "farmctl --timeout 120 module add /root/jobs --yes; farmctl sync /srv/jobs --accept overwrite")
-    patch = "farmctl patch -- true; farmctl switchover db; farmctl status --wait"
-    for command in ("farmctl deploy /root/release --to /srv/jobs", patch):
+    for command in ("farmctl deploy /root/release --to /srv/jobs", "farmctl patch -- true"):
         site.farm.wait("the worker runs", lambda: any(site.run(node, IS_WORKING) for node in site.nodes))
         site.run_on_all(f'rm -f /tmp/job-done; [ -z "$({IS_WORKING})" ] || touch /tmp/job')
 
@@ -153,6 +151,7 @@ def test_a_worker_finishes_its_job_at_a_deployment_and_when_a_patch_drains_its_n
         assert ended.returncode == 0, ended.stderr
         assert sum(site.lab.server(node).path("/tmp/job-done").exists() for node in site.nodes) == 1
         assert [site.lab.api(node).module("jobs").data["restarts"] for node in site.nodes] == [0, 0, 0]
+    site.run("node1", "farmctl module remove jobs --yes; farmctl status --wait")
 
 
 def test_under_clients_it_reboots_all_nodes_fails_no_request_and_loses_no_row(site, tmp_path):
@@ -160,6 +159,8 @@ def test_under_clients_it_reboots_all_nodes_fails_no_request_and_loses_no_row(si
 
     Only Chromium posts forms: in HTTP/1.1 a request can cross the end of an idle connection, with any server.
     """
+    if database.primary(site.lab) != "node2":
+        site.run("node1", "farmctl switchover db; farmctl status --wait")
     before = boots(site)
     with (
         site.crowd(visits.ordinary(form_share=0)) as crowd,
