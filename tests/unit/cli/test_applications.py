@@ -10,6 +10,7 @@ import pytest
 
 from farmd.base.errors import PeerError
 from farmd.cli import journal
+from farmd.cli.module.run import run
 from farmd.cli.output import ReaderGone, Style
 from farmd.cli.report.status_text import StatusText
 from farmd.cli.session import Session
@@ -18,6 +19,8 @@ from farmd.cli.top.screen import report_lines
 from farmd.client import Answer
 from farmd.console.seen import Seen
 from farmd.diagnosis import diagnose
+from farmd.findings.catalogue.one_offs import NOT_AN_APPLICATION, ONE_OFF_NEEDS_ROOT, ONE_OFF_TOO_EARLY
+from tests.raising import raises_kind
 from tests.unit.console.browsing import answers, words
 from tests.unit.console.stage import NODES, Cluster, Stage
 
@@ -163,3 +166,19 @@ def test_following_goes_on_where_it_was_when_a_node_returns(monkeypatch, capsys)
     ]
     assert journals.asked["node2"][:4] == ["", "b", "b", "b"]
     assert capsys.readouterr().err.splitlines()[1:] == ["--- node2 answers again"]
+
+
+@pytest.mark.parametrize(
+    ("module", "user_id", "refusal"),
+    [
+        ({}, 0, NOT_AN_APPLICATION),
+        ({"application": {"name": "shop"}}, 1000, ONE_OFF_NEEDS_ROOT),
+        ({"application": {"name": "shop"}, "waits_for": "it lacks its secrets"}, 0, ONE_OFF_TOO_EARLY),
+    ],
+    ids=["module", "user", "early"],
+)
+def test_a_one_off_is_refused_where_it_would_lack_its_environment(monkeypatch, module, user_id, refusal):
+    monkeypatch.setattr(Session, "client", lambda _: Mock(module=lambda _: Mock(data=module)))
+    monkeypatch.setattr("os.geteuid", lambda: user_id)
+    with raises_kind(refusal, module="shop"):
+        run(SESSION, "shop", ["true"])
