@@ -24,8 +24,6 @@ from farmd.operations.progress import INTERRUPTED, Progress, Steps, done, is_res
 
 OrderT = TypeVar("OrderT")
 StateT = TypeVar("StateT")
-InnerOrderT = TypeVar("InnerOrderT")
-InnerStateT = TypeVar("InnerStateT")
 
 StoreRecord = Callable[[OperationRecord], OperationRecord]
 """Saves a record, and returns it with any `request` of a person. See `OperationBook.save`."""
@@ -99,10 +97,6 @@ class Run(Generic[OrderT, StateT]):
         self.save()
         if self.record.request:
             raise KeyboardInterrupt
-
-    def nested(self, order: InnerOrderT, state: InnerStateT) -> Run[InnerOrderT, InnerStateT]:
-        """Return a run for the steps of another kind. Their `state` is saved if it is a field of this run's state."""
-        return Run(self.cluster, order, state, self._keeper)
 
 
 def conduct(

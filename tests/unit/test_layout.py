@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 from farmd.config.farm.values import ApplicationsConfig, ClusterConfig, FarmConfig
+from farmd.operations.kinds import KINDS
 from tests import diagrams
 from tests.unit.sources import NODES, PACKAGE, ROOT, TREES, dotted_name
 
@@ -99,6 +100,7 @@ MAY_IMPORT: dict[str, set[str]] = {
 
 UNCALLED = {
     "check_invariants": "the simulators look into the shipped core with it",
+    **dict.fromkeys(("begin_deployment", "cancel_deployment", "begin_patch"), "released methods of the client"),
 }
 """Public functions without a caller in the product, and why they are there."""
 
@@ -343,7 +345,7 @@ def test_every_public_function_has_a_caller_in_the_product() -> None:
 
 
 def test_the_product_uses_every_class_and_constant_that_it_has() -> None:
-    used = _used_in_the_product()
+    used = _used_in_the_product() | {place.partition(":")[2] or "KIND" for place in KINDS.values()}
     unused = [
         f"{_shown(path)}:{node.lineno} {name}"
         for path in PACKAGE

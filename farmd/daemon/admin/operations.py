@@ -73,7 +73,8 @@ class Operations(Controller):
         `between_changes` excludes changes of settings for a block, and raises Refused if one is being made.
         """
         super().__init__(emit)
-        kind, control = "OperationProgress", AccessRole.CONTROL
+        kind = "OperationProgress"
+        control = AccessRole.CONTROL
         self.routes = (
             ApiRoute("/v1/operations", kind, self._begin, "POST", control),
             ApiRoute("/v1/operations/{operation}", kind, self._show, "GET", control),

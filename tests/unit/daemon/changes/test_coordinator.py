@@ -962,7 +962,7 @@ async def test_apply_and_the_status_of_every_server_name_a_full_disk_until_it_ha
     apis = {name: api_of(keeper) for name, keeper in cluster.keepers.items()}
     deliver = cluster.deliver
 
-    request = SimpleNamespace(state=SimpleNamespace(caller=Caller("ops", AccessRole.ADMIN)))
+    request = SimpleNamespace(headers={}, state=SimpleNamespace(caller=Caller("ops", AccessRole.ADMIN)))
 
     async def by_api(source: str, target: str, path: str, body: Mapping[str, Any]) -> Mapping[str, Any]:
         return await (
@@ -1052,7 +1052,7 @@ async def test_a_trial_changes_nothing_and_leaves_no_lock(cluster: Cluster) -> N
 
 
 async def test_diff_and_apply_name_an_edit_of_the_own_table(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    keeper, request = cluster.keepers["node0"], AsyncMock()
+    keeper, request = cluster.keepers["node0"], Mock(**{"state.caller": Caller("ops", AccessRole.ADMIN)})
     request.state.caller = Caller("ops", AccessRole.ADMIN)
     await cluster.add_vip("node0", "192.0.2.103", "a VIP")
     api = api_of(keeper)
