@@ -44,10 +44,9 @@ class Patching(Controller):
         self.routes = (
             ApiRoute("/v1/patch", "Patch", self._show, "GET", AccessRole.ADMIN),
             ApiRoute("/v1/patch", "Operation", self._begin, "POST"),
-            *(
-                ApiRoute(f"/v1/patch/{verb}", "Operation", self._steer, "POST")
-                for verb in ("resume", "cancel", "forget")
-            ),
+            ApiRoute("/v1/patch/resume", "Operation", self._steer, "POST"),
+            ApiRoute("/v1/patch/cancel", "Operation", self._steer, "POST"),
+            ApiRoute("/v1/patch/forget", "Operation", self._steer, "POST"),
             ApiRoute("/v1/patch/jobs/{job}", "PatchJob", self._show_job, "GET", AccessRole.ADMIN),
             ApiRoute("/v1/patch/jobs/{job}", "Operation", self._start_job, "PUT"),
             ApiRoute("/v1/patch/jobs/{job}", "Operation", self._end_job, "DELETE"),

@@ -94,16 +94,25 @@ class ApplicationSecrets(Controller):
     ) -> None:
         """Load the list. `holding_roll` returns the id of the rolling operation that holds this node, or ""."""
         super().__init__(emit)
-        admin, path = AccessRole.ADMIN, "/v1/applications/{application}/secrets"
+        admin = AccessRole.ADMIN
+        path = "/v1/applications/{application}/secrets"
         self.routes = (
             ApiRoute(_LIST, "Secrets", self._give, "GET", admin),
             ApiRoute(_LIST, "Operation", self._take, "POST", is_command=False),
             ApiRoute(path, "SecretNames", self._names, "GET", admin),
             ApiRoute(path, "Operation", self._commit, "PUT"),
             ApiRoute(path, "Operation", self._remove, "DELETE"),
-            ApiRoute(f"{path}/proposal", "SecretNames", self._propose, "PUT", is_command=False),
-            ApiRoute(f"{path}/proposal", "Secrets", self._claim_proposal, "POST", is_command=False),
-            ApiRoute(f"{path}/trial", "Operation", self._try, "PUT", is_command=False),
+            ApiRoute(
+                "/v1/applications/{application}/secrets/proposal", "SecretNames", self._propose, "PUT", is_command=False
+            ),
+            ApiRoute(
+                "/v1/applications/{application}/secrets/proposal",
+                "Secrets",
+                self._claim_proposal,
+                "POST",
+                is_command=False,
+            ),
+            ApiRoute("/v1/applications/{application}/secrets/trial", "Operation", self._try, "PUT", is_command=False),
         )
         self._config, self._engine, self._eligibility, self._nodes = config, engine, eligibility, nodes
         self._supervisors, self._holding_roll = supervisors, holding_roll
