@@ -92,7 +92,7 @@ def test_a_chosen_backup_comes_back_on_both_nodes_and_the_present_data_are_set_a
     old.run("node1", f"test -e {aside}{DATA}/present -a -e {aside}{DATA}/PG_VERSION -a ! -e {DATA}/present")
     assert sql(old.lab, COUNT) == "5000\n"
     for primary in ("node2", "node1"):
-        succeeds(old, "switchover db", primary)
+        succeeds(old, "switchover db", database.other(primary))
         database.in_order(old.lab, primary)
         assert sql(old.lab, COUNT) == "5000\n"
 

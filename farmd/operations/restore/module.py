@@ -171,7 +171,8 @@ def _exchange(run: RestoreRun) -> Steps[None]:
     yield from _hold(run)
     text = f"{restore.node} sets the present data aside, and puts the backup in their place"
     yield Progress("exchange", text, restore.node, within_s=restore.task_s)
-    state.set_aside_in = (yield from run_task(run.cluster, restore, RestoreTask.REPLACE)).set_aside_in
+    exchanged = yield from run_task(run.cluster, restore, RestoreTask.REPLACE, in_mirror=True)
+    state.set_aside_in = exchanged.set_aside_in
     state.phase = RestorePhase.STARTING
     run.save()
 
@@ -292,7 +293,7 @@ def _bring_back(run: RestoreRun, restore: NodeRestore) -> Steps[None]:
     try:
         yield from _hold(run)
         yield Progress("undo", f"{restore.node} brings the earlier data back", restore.node, within_s=restore.task_s)
-        yield from run_task(run.cluster, restore, RestoreTask.UNDO)
+        yield from run_task(run.cluster, restore, RestoreTask.UNDO, in_mirror=True)
     except FarmError as error:
         folder = run.state.set_aside_in or f"the folder {restore.name}/before"
         raise restoring.RESTORE_NOT_UNDONE.error(

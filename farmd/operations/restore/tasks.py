@@ -78,11 +78,12 @@ def job_of(module: ModuleConfig, backup: str = "", other_names: Mapping[str, str
 
 
 def run_task(
-    cluster: Clients, restore: NodeRestore, task: RestoreTask, job: RestoreJob | None = None
+    cluster: Clients, restore: NodeRestore, task: RestoreTask, job: RestoreJob | None = None, *, in_mirror: bool = False
 ) -> Steps[RestoreOutcome]:
     """Have the restore's node carry out `task`, unless it has done so, and return the outcome. Raises FarmError.
 
     The first task needs the `job`, which the node keeps. A task that was cut off, as by a reboot, is started again.
+    With `in_mirror`, that waits until the node has the module's directories mounted.
     """
     client = cluster.patient(ANSWER_S).on(restore.node).client()
     outcome: RestoreOutcome | None = None
@@ -95,14 +96,16 @@ def run_task(
         nonlocal outcome, error, starts, last_line
         state = client.restore_task(restore.name, task).data
         last_line = printable_line(state["last_line"][:200])
+        if state["is_running"]:
+            return False
         if state["outcome"] is not None:
             outcome = from_json(RestoreOutcome, state["outcome"])
-        elif state["is_running"]:
-            return False
         elif state["error"] and starts:
             error = error_from(state["error"])
         elif starts == _MOST_STARTS:
             error = error or restoring.RESTORE_TASK_FAILED.error(cause=last_line or "its process ends without a result")
+        elif in_mirror and client.mirror(restore.module).data["role"] != "primary":
+            return False
         else:
             starts += 1
             try:
