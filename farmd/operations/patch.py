@@ -357,9 +357,8 @@ class _Patch:
 
     def _statuses(self) -> tuple[FarmStatus, dict[str, FarmStatus | str]]:
         """Fetch this node's status, and those of the others."""
-        client = self._cluster.client()
-        status = self._retry(client.status).data
-        return status, client.other_statuses(status, _ANSWER_S)
+        status = self._run.status()
+        return status, self._cluster.client().other_statuses(status, _ANSWER_S)
 
     def _member(self, node: str) -> MemberData:
         """Fetch the status of the member `node`. Raises NodeGone if it has been removed."""

@@ -12,9 +12,10 @@ from farmd.base.envelope import error_data
 from farmd.base.errors import FarmError
 from farmd.base.net.codec import from_json, to_json
 from farmd.base.phrases import paragraph
+from farmd.findings.catalogue.member_commands import HAS_LEFT
 from farmd.findings.catalogue.rolling import ROLL_BUSY
 from farmd.findings.catalogue.runner import OPERATION_DIED, OPERATION_TAKEN_OVER, for_kind
-from farmd.model.answers import MemberData
+from farmd.model.answers import FarmStatus, MemberData
 from farmd.model.operations import STEP_S, OperationPhase, OperationRecord
 from farmd.model.rolling import ROLL_LEASE_S
 from farmd.model.runtime.callers import AccessRole
@@ -83,10 +84,21 @@ class Run(Generic[OrderT, StateT]):
         """Store the state, also on the other nodes that answer. Raises FarmError if the operation was taken over."""
         self._keeper.save(_RESTART_S)
 
+    def status(self) -> FarmStatus:
+        """Fetch this node's status as a member of the cluster. Raises FarmError if it has left for good.
+
+        A node that has left, as before its reboot, lists no members. An operation that has begun waits for its return.
+        """
+        until_s = clock.now_s() + (_RESTART_S if self._keeper.state_data() else 0)
+        while not (status := retry(self.cluster.client().status, _RESTART_S, is_restarting, _AGAIN_S).data)["members"]:
+            if clock.now_s() >= until_s:
+                raise HAS_LEFT.error(me=self.record.leader)
+            clock.sleep(_AGAIN_S)
+        return status
+
     def members(self) -> dict[str, MemberData]:
         """Fetch the status of each of today's members, by name."""
-        status = retry(self.cluster.client().status, _RESTART_S, is_restarting, _AGAIN_S)
-        return {member["name"]: member for member in status.data["members"]}
+        return {member["name"]: member for member in self.status()["members"]}
 
     def reconcile(self) -> None:
         """Drop the nodes that are no longer members from the kind's `node_fields`. Each run begins with this."""

@@ -107,7 +107,7 @@ class Farmd:
         return answer(revision={"number": self.number, "confirm_s": 0}, is_in_force=True, modules={})
 
     def status(self):
-        return answer(members=[])
+        return answer(members=[{"name": "witness", "role": "witness", "voter": False, "state": "failed"}])
 
     def modules(self):
         return answer(modules=[self.module(module.name).data for module in reader.load(self.farm_toml).modules])

@@ -161,3 +161,16 @@ def test_a_step_is_overdue_unless_it_waits_within_a_limit(job, within_s, is_over
     while job.now_s < 1000 + 1.5 * STEP_S:
         next(steps)
     assert job.codes() == ["operation-under-way"] + ["operation-overdue"] * is_overdue
+
+
+@pytest.mark.parametrize(("away_s", "phase"), [(60, OperationPhase.DONE), (3600, OperationPhase.STOPPED)])
+def test_a_leader_that_has_left_as_before_its_reboot_does_not_take_all_nodes_for_removed(job, away_s, phase):
+    steps = job.steps_until("b")
+    steps.close()
+    back_s, status = job.now_s + away_s, job.status
+    job.status = lambda: status() if job.now_s >= back_s else SimpleNamespace(data={"members": []})
+
+    list(job.steps())
+
+    assert (job.record.phase, job.log) == (phase, ["a", "b", "c"] if phase is OperationPhase.DONE else ["a"])
+    assert "a" in job.record.state["finished"]
