@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
@@ -65,6 +65,8 @@ class AskedCluster:
     view: FarmStatus
     """The status whose members and shares count."""
     services: Mapping[str, Serving]
+    new_modules: frozenset[str] = frozenset()
+    """The modules that a running operation is setting up. They count as stopped, and their problems as none."""
 
     @property
     def is_complete(self) -> bool:
@@ -91,7 +93,12 @@ class AskedCluster:
                 subject = subject_of(problem)
                 probed = {rule["group"] for rule in self.view["rules"] if is_about_rule(problem, rule)}
                 services = subject.services or tuple(sorted(probed))
-                yield ObservedFinding(problem, Subject(subject.nodes or (node,), services, subject.resource), node)
+                if not self.is_being_set_up(services):
+                    yield ObservedFinding(problem, Subject(subject.nodes or (node,), services, subject.resource), node)
+
+    def is_being_set_up(self, services: Collection[str]) -> bool:
+        """Return whether there are `services`, and a running operation is setting all of them up."""
+        return bool(services) and self.new_modules.issuperset(services)
 
 
 def read_cluster(status: FarmStatus, others: Mapping[str, FarmStatus | str]) -> AskedCluster:
@@ -107,7 +114,13 @@ def read_cluster(status: FarmStatus, others: Mapping[str, FarmStatus | str]) -> 
     statuses |= {node: other for node, other in others.items() if not isinstance(other, str) and other["farm"]}
     statuses = dict(sorted(statuses.items()))
     view = view_of(statuses)
-    return AskedCluster(statuses, view, {service.name: service for service in serving(view, statuses)})
+    operations = [operation for node_status in statuses.values() for operation in node_status.get("operations", ())]
+    new_modules = frozenset(name for operation in operations for name in operation.get("new_modules", ()))
+    services = {}
+    for service in serving(view, statuses):
+        is_new = service.name in new_modules
+        services[service.name] = Serving(service.name, [], True, [], {}, {}) if is_new else service
+    return AskedCluster(statuses, view, services, new_modules)
 
 
 def view_of(statuses: Mapping[str, FarmStatus]) -> FarmStatus:

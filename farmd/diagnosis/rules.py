@@ -57,7 +57,9 @@ def not_serving(cluster: AskedCluster) -> Iterator[ObservedFinding]:
     This goes by the fields of the statuses, which every release has.
     """
     for node, status in () if is_explained(cluster.view) else cluster.statuses.items():
-        yield from (replace(ObservedFinding.of(finding, node), reporter=node) for finding in _not_serving(status))
+        for finding in _not_serving(status):
+            if not cluster.is_being_set_up(finding.subject.services):
+                yield replace(ObservedFinding.of(finding, node), reporter=node)
 
 
 def single_replicas(cluster: AskedCluster) -> Iterator[ObservedFinding]:

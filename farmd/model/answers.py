@@ -607,6 +607,8 @@ class PlannedOperationData(TypedDict):
     phase: str
     step: str
     node: str
+    new_modules: NotRequired[list[str]]
+    """The modules that it is setting up while it runs. They have no clients yet, so they are not down."""
 
 
 class RollingData(TypedDict):

@@ -485,7 +485,7 @@ class SyncNode:
             cause=tree.cause,
             is_certbots=tree.config.certbot,
         )
-        if version := record.version:
+        if (version := record.version) and not (tree.config.application and record.is_empty):
             at = utc_of_s(version.at_ns / 1e9)
             data["release"] = ReleaseData(version=version.number, at=at, by=version.by, note=version.note)
         return data

@@ -116,8 +116,11 @@ def test_a_folder_and_an_archive_become_two_applications(cluster):
     cluster.write("shop", "v1")
     cluster.write("blog", "b1", more=JOBS.replace("100", "200"))
     cluster.must("cd /var/tmp/shop; echo A=b >.env; farmctl deploy .")
-    cluster.must("tar c -C /var/tmp blog | farmctl deploy -")
+    watch = "while kill -0 $! 2>/dev/null; do farmctl status; sleep 2; done; wait $!"
+    statuses = cluster.must(f"tar c -C /var/tmp blog | farmctl deploy - & {watch}")
 
+    assert "deployment of blog" in statuses
+    assert "blog is down" not in statuses
     assert (cluster.get("shop"), cluster.get("blog")) == ("v1 app-shop 200", "b1 app-blog 200")
     assert (sum(cluster.count("sleep 2001")), cluster.count("sleep 2002")) == (1, [1, 1])
     assert cluster.must("ls -A /srv/farm/shop/release", "node2").split() == [

@@ -115,7 +115,11 @@ class Operations(Controller):
     async def show(self) -> ControllerStatus:
         """Report each operation that runs or has stopped. Orders and states stay out: they are for administrators."""
         names = ("ident", "kind", "what", "by", "leader", "phase", "step", "node")
-        data = [{name: str(getattr(record, name)) for name in names} for record in self.book.open]
+        data: list[dict[str, object]] = []
+        for record in self.book.open:
+            data.append({name: str(getattr(record, name)) for name in names})
+            if record.is_running and self._has_lock(record) and record.state.get("new_modules"):
+                data[-1]["new_modules"] = record.state["new_modules"]
         return ControllerStatus(data, self._findings())
 
     def _findings(self) -> list[Finding]:

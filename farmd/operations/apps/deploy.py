@@ -59,6 +59,8 @@ class AppState:
 
     former: dict[str, str] = field(default_factory=dict)
     """The module.toml that each changed module had before; "" if it did not exist."""
+    new_modules: list[str] = field(default_factory=list)
+    """The verdict leaves these out while the deployment runs."""
 
 
 AppRun = Run[AppOrder, AppState]
@@ -73,6 +75,7 @@ def _deploy(deployment: AppRun) -> Steps[None]:
         plan = _plan(cluster, order)
         changed = {**plan.before_files, **plan.after_files}
         deployment.state.former = {module: plan.modules.get(module, "") for module in changed}
+        deployment.state.new_modules = [module for module in changed if module not in plan.modules]
         deployment.save()
         try:
             last = yield from _release(cluster, order, plan)

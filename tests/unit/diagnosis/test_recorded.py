@@ -46,6 +46,13 @@ def test_the_causes(fault):
     assert outcome(*recorded(fault)) == FAULTS[fault]
 
 
+@pytest.mark.parametrize(("new_module", "is_excused"), [("web", True), ("shop", False)])
+def test_a_module_that_a_deployment_is_setting_up_is_no_fault(new_module, is_excused):
+    status, others = recorded("check-fails-everywhere")
+    status["operations"] = [{"kind": "application", "new_modules": [new_module]}]
+    assert outcome(status, others) == ((True, []) if is_excused else FAULTS["check-fails-everywhere"])
+
+
 @pytest.mark.parametrize(("applications", "is_blamed"), [(["shop"], True), (["shop", "blog"], False)])
 def test_errors_at_a_proxy_that_several_sites_share_are_not_its_outage(applications, is_blamed):
     status, others = recorded("errors-everywhere")
