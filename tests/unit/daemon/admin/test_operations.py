@@ -11,12 +11,17 @@ import pytest
 
 from farmd.base.errors import BadRequest, FarmError, PeerError
 from farmd.base.net.codec import to_json
-from farmd.client import read_answer
+from farmd.client import Client, read_answer
 from farmd.daemon.admin.errands import ErrandRoutes
 from farmd.daemon.admin.operations import Operations
 from farmd.daemon.api import server as api
 from farmd.findings.catalogue.rolling import ROLL_BUSY
+from farmd.findings.catalogue.runner import OPERATION_DIED
 from farmd.model.operations import OperationPhase
+from farmd.operations import clock, follower
+from farmd.operations.clients import Clients
+from farmd.operations.progress import Progress, done
+from farmd.operations.record import as_line, steps_file
 from tests.raising import raises_kind
 from tests.unit.console.browsing import send
 from tests.unit.fake_farmd import FakeFarmd
@@ -233,3 +238,58 @@ async def test_a_refused_operation_does_not_hide_the_stopped_one_before_it(nodes
     assert [await node.codes() for node in nodes] == [["operation-stopped"]] * 3
     await c.ask("POST", "/v1/operations/restart/abort", {})
     assert [(record.state, record.request) for record in a.operations.book.open] == [({"finished": ["b"]}, "abort")]
+
+
+@pytest.fixture
+def call(nodes, monkeypatch):
+    """Lead the real client to the node c, and return the function that runs a coroutine among the nodes."""
+    with asyncio.Runner() as loop:
+
+        def ask(client, method, target, kind, body=None, **_):
+            name = client._node or "c"
+            return replace(loop.run(nodes[2].call(name, method, target, body)), node=name)
+
+        monkeypatch.setattr(Client, "_call", ask)
+        monkeypatch.setattr(clock, "sleep", lambda _: None)
+        yield loop.run
+
+
+def log(node, step):
+    """Log `step` as the operation's process on `node` does."""
+    output = node.operations.log_of(node.record)
+    for file, line in ((output, f"{step.line}\n"), (steps_file(output), as_line(step))):
+        with file.open("a") as stream:
+            stream.write(line)
+
+
+def test_another_node_follows_through_the_leaders_reboot(nodes, call):
+    a = nodes[0]
+    call(a.ask("POST", "/v1/operations", RESTART))
+    call(a.save(awaits_reboot=True))
+    log(a, Progress("reboot", "a: reboots", "a"))
+    steps = follower.steer(Clients(a.folder), "restart", "attach")
+    assert next(steps).text == "a: reboots"
+    a.is_up = False
+    assert next(steps).text == "waiting for a, which runs the restart of web"
+    a.boot()
+    call(a.codes())
+    log(a, done("all is done"))
+    assert [step.text for step in steps] == ["all is done"]
+
+
+def test_a_follower_tells_of_a_dead_leader_and_starts_nothing(nodes, call):
+    a, _, c = nodes
+    call(a.ask("POST", "/v1/operations", RESTART))
+    a.is_up = False
+    call(c.codes())
+    with raises_kind(OPERATION_DIED, node="a"):
+        list(follower.steer(Clients(c.folder), "restart", "attach"))
+    assert c.launched == []
+
+
+def test_an_abort_from_another_node_ends_well_when_the_operation_is_undone(nodes, call):
+    a = nodes[0]
+    call(a.ask("POST", "/v1/operations", RESTART))
+    log(a, Progress("interrupted", "it was aborted", outcome="error", kind="remark"))
+    steps = list(follower.steer(Clients(a.folder), "restart", "abort"))
+    assert (steps[-1].text, a.record.request) == ("the restart of web is aborted", "abort")
