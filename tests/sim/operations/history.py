@@ -60,8 +60,11 @@ class History:
         try:
             self.cluster.run(self._script())
         except Exception as error:
-            error.add_note("\n".join(self.judge.story[-150:]))
-            raise
+            first = error
+            while isinstance(first.__context__, AssertionError):  # It has unwound an operation, which broke another.
+                first = first.__context__
+            first.add_note("\n".join(self.judge.story[-150:]))
+            raise first from first.__cause__
         return self
 
     async def _script(self):

@@ -48,7 +48,7 @@ def test_without_faults_each_operation_does_its_work(top, operation):
 def test_the_mutant_is_caught(top, name):
     mutant = MUTANTS[name]
 
-    with patched(mutant.patches), pytest.raises(AssertionError, match=mutant.promise):  # noqa: PT012 - any seed will do
+    with patched(mutant.patches), pytest.raises(AssertionError, match=f"^.*{mutant.promise}"):  # noqa: PT012 - any seed will do
         for seed in range(_MUTANT_SEEDS):
             History(top, seed, mutant.operation, mutant.faults).run()
 
