@@ -62,8 +62,11 @@ class Cluster:
     def secret(self, words, text="", node="node1"):
         return self.lab.server(node).run(["farmctl", "module", "secret", *words.split()], text=text, timeout=600)
 
+    def copy_authority(self):
+        (self.folder / "ca.pem").write_text(sh(self.lab, "node1", "cat /etc/farmd/ca.pem"))
+
     def get(self, name="shop", path="/"):
-        curl = ["curl", "-skf", "-m", "20", "--connect-to", f"::{VIP}:", f"https://{name}.example.com{path}"]
+        curl = ["curl", "-sf", "-m", "20", "--connect-to", f"::{VIP}:", f"http://{name}.example.com{path}"]
         done = self.lab.exec("client1", curl)
         return done.stdout if done.returncode == 0 else None
 
@@ -139,7 +142,7 @@ def cluster(module_servers, package, tmp_path_factory):
         write_release(lab.server("node1").path(f"/opt/{name}"), release_of(name))
         type_in(lab, "node1", f"farmctl deploy /opt/{name}")
     (cluster.folder / "token").write_text(sh(lab, "node1", "farmctl user token ci --app shop"))
-    (cluster.folder / "ca.pem").write_text(sh(lab, "node1", "cat /etc/farmd/ca.pem"))
+    cluster.copy_authority()
     cluster.wait_healthy()
     return cluster
 
@@ -194,6 +197,7 @@ def test_a_node_that_was_off_serves_nobody_with_the_old_secret_and_new_keys_chan
         cluster.farm.wait("node3 serves", lambda: json.loads(cluster.get())["node"] == "node3", seconds=240)
         cluster.wait_healthy()
         type_in(cluster.lab, "node2", "farmctl cluster rekey")
+        cluster.copy_authority()
 
     assert (greetings, cluster.greetings()) == ({"good day"}, ["good day"] * 4)
     texts = "journalctl; cat /var/lib/farmd/operations/* /var/lib/farmd/revisions/*; systemctl show 'farm-*'"

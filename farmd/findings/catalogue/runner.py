@@ -2,7 +2,7 @@
 """Problems and refusals that all planned operations have: deployments, patches, upgrades and their like."""
 
 from farmd.base.errors import BadRequest, FarmError, NotFound
-from farmd.findings.catalogue import patching, releases
+from farmd.findings.catalogue import patching, releases, secrets
 from farmd.findings.catalogue.rolling import ROLL_BUSY
 from farmd.findings.finding import FindingKind, refusal, warning
 
@@ -74,6 +74,7 @@ _OWN_CODES = {
     ("patch", OPERATION_DIED): patching.PATCH_DIED,
     ("patch", NO_OPERATION): patching.NO_PATCH,
     ("deploy", OPERATION_DIED): releases.DEPLOYMENT_DIED,
+    ("secret", OPERATION_DIED): secrets.SECRET_CHANGE_DIED,
     ("deploy", NO_OPERATION): releases.NO_SUCH_DEPLOYMENT,
 }
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The secrets of applications. No text here gets a value, or a word that might be one."""
 
-from farmd.base.errors import BadRequest, NotFound
+from farmd.base.errors import BadRequest, FarmError, NotFound
 from farmd.findings.finding import error, refusal, warning
 
 SECRETS_AWAITED = error(
@@ -80,4 +80,10 @@ SECRET_CHANGE_UNDONE = refusal(
     "the new secrets of {application}",
     "{cause}. The old secrets are back",
     "See `farmctl logs {application}`",
+)
+SECRET_CHANGE_DIED = SECRET_CHANGE_UNDONE.variant(
+    about="the {what}",
+    text="it has ended on {node} without a result. Unless all nodes had passed, they go back to the old secrets",
+    remedy="Give the command again, when `farmctl status` is healthy",
+    raises=FarmError,
 )
