@@ -1,0 +1,142 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The repositories of the guide's two applications, as scripts that make them on a server."""
+
+from farmd.lab.plan import SITE_NAME
+from tests.servers.documents import recipe
+
+GUIDE = "how-to/django.md"
+SHOP, CHAT = "/opt/shop", "/opt/chat"
+DOMAIN = SITE_NAME.removeprefix("www.")
+TIMER_S = 30
+JOB_S = 4
+
+_COMMIT = """
+git init -q -b main; git config user.name Dev; git config user.email dev@example.com; git add .; git commit -qm first
+"""
+# The lab has no index of packages. So each new venv gets Debian's Django and gunicorn from a wheel that names them.
+_WHEEL = rf"""
+mkdir -p {SHOP} /tmp/wheel/debian-1.dist-info; cd /tmp/wheel
+echo /usr/lib/python3/dist-packages >debian.pth
+printf 'Metadata-Version: 2.1\nName: debian\nVersion: 1\n' >debian-1.dist-info/METADATA
+printf 'Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n' >debian-1.dist-info/WHEEL
+printf '[console_scripts]\ngunicorn = gunicorn.app.wsgiapp:run\n' >debian-1.dist-info/entry_points.txt
+touch debian-1.dist-info/RECORD; python3 -m zipfile -c {SHOP}/debian-1-py3-none-any.whl *
+cd {SHOP}; printf -- '--no-index\n./debian-1-py3-none-any.whl\n' >requirements.txt
+"""
+_SETTINGS = f"""
+import os
+DEBUG = False
+ALLOWED_HOSTS = ["{SITE_NAME}", "{DOMAIN}"]
+STATIC_ROOT = BASE_DIR / "staticfiles"
+SECURE_PROXY_SSL_HEADER = ("HTTP_X_FORWARDED_PROTO", "https")
+INSTALLED_APPS.insert(0, "orders")
+DATABASES["default"] = dict(
+    ENGINE="django.db.backends.postgresql", NAME="shop", USER="shop",
+    HOST=os.environ["DATABASE_HOST"], PASSWORD=os.environ["DATABASE_PASSWORD"],
+)
+"""
+_URLS = """
+import os, socket
+from django.http import HttpResponse
+from django.views.decorators.csrf import csrf_exempt
+from orders.models import Order
+
+RELEASE = "v1"
+
+@csrf_exempt
+def page(request):
+    if request.method == "POST":
+        Order.objects.create()
+    text = f"{os.environ['GREETING']} {Order.objects.exists()}"
+    return HttpResponse(text, headers={"Farm-Node": socket.gethostname(), "Farm-Release": RELEASE})
+
+urlpatterns += [path(name, page) for name in ("up", "article", "order", "favicon.ico")]
+"""
+_MODELS = """
+from django.db import models
+
+class Order(models.Model):
+    pass
+
+class Job(models.Model):
+    number = models.IntegerField()
+    node = models.TextField()
+    release = models.TextField()
+    is_done = models.BooleanField(default=False)
+
+class Cleanup(models.Model):
+    at = models.DateTimeField(auto_now_add=True)
+"""
+# It takes no lock, so a second instance, or one that is killed in a job, leaves two rows with one number.
+_WORKER = f"""
+import signal, socket, time
+from django.core.management.base import BaseCommand
+from orders.models import Job
+from shop.urls import RELEASE
+
+class Command(BaseCommand):
+    def handle(self, *args, **options):
+        stops = []
+        signal.signal(signal.SIGTERM, lambda *_: stops.append(True))
+        while not stops:
+            number = Job.objects.filter(is_done=True).count()
+            job = Job.objects.create(number=number, node=socket.gethostname(), release=RELEASE)
+            time.sleep({JOB_S})
+            job.is_done = True
+            job.save()
+            print("sent mail", number, flush=True)
+"""
+_TIMER = """
+from django.contrib.sessions.management.commands import clearsessions
+from orders.models import Cleanup
+
+class Command(clearsessions.Command):
+    def handle(self, **options):
+        Cleanup.objects.create()
+        super().handle(**options)
+"""
+_SERVER = """
+const os = require("os");
+require("http").createServer((request, response) => {
+  response.setHeader("Farm-Node", os.hostname());
+  response.end("chat " + Object.keys(process.env).filter((name) => name.startsWith("DATABASE")));
+}).listen(process.env.PORT);
+"""
+
+
+def _append(path, text):
+    return f"mkdir -p $(dirname {path}); cat >>{path} <<'END'\n{text}\nEND\n"
+
+
+def _guides_file(words):
+    return recipe(GUIDE, words).replace("example.com", DOMAIN)
+
+
+def make_shop():
+    """Return the script that makes the Django project. Its timer runs every `TIMER_S`."""
+    files = {
+        "shop/settings.py": _SETTINGS,
+        "shop/urls.py": _URLS,
+        "orders/models.py": _MODELS,
+        "orders/management/commands/send_mail.py": _WORKER,
+        "orders/management/commands/clearsessions.py": _TIMER,
+        "orders/static/style.css": "body {}",
+        "orders/static/tab.js": "// tab",
+        "orders/static/logo.svg": "<svg/>",
+        ".gitignore": "__pycache__",
+        "farm-app.toml": _guides_file("[timer.cleanup]").replace('"daily"', f'"*:*:0/{TIMER_S}"'),
+    }
+    script = f"{_WHEEL}\ndjango-admin startproject shop .; python3 manage.py startapp orders\n"
+    script += "".join(_append(path, text) for path, text in files.items())
+    return f"{script}\nDATABASE_HOST=/none DATABASE_PASSWORD= python3 manage.py makemigrations orders{_COMMIT}"
+
+
+def make_chat():
+    """Return the script that makes the Node.js project."""
+    files = {
+        "server.js": _SERVER,
+        "package.json": '{"name": "chat", "version": "1.0.0"}',
+        "farm-app.toml": _guides_file("node server.js"),
+    }
+    script = f"mkdir -p {CHAT}; cd {CHAT}\n" + "".join(_append(path, text) for path, text in files.items())
+    return f"{script}\nnpm install --offline --package-lock-only --no-audit{_COMMIT}"
