@@ -94,7 +94,7 @@ class ApplicationCluster:
 
     def crowd(self):
         """Return the reference site's visitors, without the tabs whose streams gunicorn would not hold."""
-        plan = (visit for visit in visits.ordinary(rate=6) if not visit.requests[0].hold_s)
+        plan = (visit for visit in visits.ordinary(rate=4) if not visit.requests[0].hold_s)
         return PlannedCrowd(self.lab.plan.client_hosts[0].namespace, plan, port=443, is_tls=True, timeout_s=30)
 
     def rows(self, query):

@@ -31,7 +31,7 @@ STATIC_ROOT = BASE_DIR / "staticfiles"
 SECURE_PROXY_SSL_HEADER = ("HTTP_X_FORWARDED_PROTO", "https")
 INSTALLED_APPS.insert(0, "orders")
 DATABASES["default"] = dict(
-    ENGINE="django.db.backends.postgresql", NAME="shop", USER="shop",
+    ENGINE="django.db.backends.postgresql", NAME="shop", USER="shop", CONN_MAX_AGE=60,
     HOST=os.environ["DATABASE_HOST"], PASSWORD=os.environ["DATABASE_PASSWORD"],
 )
 """
