@@ -34,8 +34,7 @@ _DATABASES = (
     "servers/backups servers/total_loss servers/updates servers/wrong_settings"
 )
 _SHARED_PATHS = (
-    "lab/deploy lab/sync servers/application* servers/caddy servers/deployments servers/django "
-    "servers/sync servers/wordpress"
+    "lab/deploy lab/sync servers/application* servers/caddy servers/deployments servers/sync servers/wordpress"
 )
 _CHANGES = "lab/apply lab/reload lab/rules lab/timing lab/undo lab/upgrade"
 _JOINING = "lab/nodes lab/numbers servers/cluster servers/joining servers/pair"
@@ -122,9 +121,9 @@ SUBJECTS = {
     # Tests type the commands of these pages.
     "README.md": "servers/manual",
     "docs": (
-        "lab/api_pages metrics/promtool servers/bgp servers/caddy servers/django servers/fronted servers/major_upgrade "
+        "lab/api_pages metrics/promtool servers/bgp servers/caddy servers/fronted servers/major_upgrade "
         "servers/manual servers/ready_mirrors servers/sync servers/updates servers/wordpress servers/backups "
-        "servers/total_loss"
+        "servers/total_loss servers/applications"
     ),
     "examples": ("metrics/* servers/ansible servers/manual servers/monitoring servers/safekit servers/wordpress"),
     # No long test reads these.
