@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from farmd.diagnosis.clients import ServiceClients
-from farmd.findings.catalogue.network import VIP_CLAIMED
 from farmd.findings.catalogue.balancing import CLIENTS_GET_ERRORS
+from farmd.findings.catalogue.network import VIP_CLAIMED
 from farmd.findings.finding import Finding
 from farmd.model.cluster.nodes import SILENT, MemberState, Role
 from farmd.model.cluster.unavailability import Unavailability

@@ -54,7 +54,7 @@ if [ -e /run/reboot-required ] || find /boot -maxdepth 1 -name 'vmlinu[xz]-*' -n
     echo reboot yes
 elif {_HAS_APT}; then
     echo reboot no
-elif dnf needs-restarting --help | grep -q -e --services; then  # It is a plugin. Its 1 may also mean that it is missing.
+elif dnf needs-restarting --help | grep -q -e --services; then  # A plugin: its 1 may also mean that it is missing.
     if dnf needs-restarting --reboothint >/dev/null; then echo reboot no; else echo reboot yes; fi
 fi
 """
