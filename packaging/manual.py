@@ -114,7 +114,7 @@ def _file_format(example_file: str, about: str) -> str:
     for section in reference.sections(path.name):
         keys = [(key.name, f"{key.meaning} Default: {key.default}.") for key in section.keys]
         text = (f".SS {section.header}\n" if section.header else "") + _text(section.about) + _items(keys)
-        text = re.sub(r"\[([^][]+)\]\([^)]+\)", r"\1", text)  # Links lead into the manual.
+        text = re.sub(r"\[((?:[^][]|\[[^][]+\])+)\]\([^)]+\)", r"\1", text)  # Links lead into the manual.
         parts.append(text.replace("Default: required", "Required").replace("`", ""))
     example = path.read_text().partition("\n")[2]
     return "".join([*parts, ".SH EXAMPLE\n", _literal(example)])

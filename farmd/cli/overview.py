@@ -58,4 +58,5 @@ def suggest_commands(word: str, group: str = "") -> list[str]:
         if not is_foreign and command not in meanings.setdefault(name, []):
             meanings[name].append(command)
     near = get_close_matches(word, meanings, n=1, cutoff=0.7)
-    return meanings[near[0]] if near else []
+    commands = meanings[near[0]] if near else []
+    return [command for command in commands if group and command.startswith(f"{group} ")] or commands

@@ -28,7 +28,7 @@ def run(
     application: Annotated[str, typer.Argument(metavar="APPLICATION")],
     command: Annotated[list[str], typer.Argument(metavar="-- COMMAND...", help="The program and its arguments")],
 ) -> None:
-    """Run a command on this node as an application does, such as its shell.
+    """Run a one-off command as an application, on this node.
 
     The command runs in the folder of the live release, as the application's user, with its environment, secrets and
     confinement. It gets this terminal or these streams, and farmctl exits with its status. No shell reads the
