@@ -35,7 +35,7 @@ _GOAL = 1.5
 _SETTLE_S = 20
 """After a change, farmd examines its host, and counts its connections more often."""
 _MAKE_APPLICATION = """
-mkdir /root/{name}; cd /root/{name}; echo {name} >up
+mkdir /opt/{name}; cd /opt/{name}; echo {name} >up
 cat >farm-app.toml <<'END'
 name = "{name}"
 hosts = ["{name}.example.test"]

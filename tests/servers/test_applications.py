@@ -85,22 +85,12 @@ def test_a_good_release_reaches_all_nodes_and_the_worker(cluster):
         cluster.wait_worker_runs("v2")
 
 
-def test_a_broken_release_is_undone_and_says_why(cluster):
-    with nobody_fails(cluster) as crowd:
-        done = cluster.deploy("sed -i s/v2/v3/ shop/urls.py; echo 'import forgotten_library' >>shop/wsgi.py")
-        sh(cluster.lab, "node1", f"cd {SHOP}; git reset -q --hard HEAD~")
-        assert (done.returncode, "forgotten_library" in done.stderr) == (1, True), done.stderr
-        wait_all_serve(cluster, crowd, "v2")
-        cluster.wait_worker_runs("v2")
-    assert "v3" not in {view.release for view in crowd.all_views()}
-
-
 def test_a_changed_secret_reaches_all_nodes_and_no_log(cluster):
     with nobody_fails(cluster) as crowd:
         sh(cluster.lab, "node2", "echo welcome | farmctl module secret shop GREETING")
         wait_all_serve(cluster, crowd, "v2", "welcome")
         cluster.wait_worker_runs("v2")
-    texts = "journalctl; farmctl history; farmctl events; farmctl cluster export /root/export; grep -r . /root/export"
+    texts = "journalctl; farmctl history; farmctl events; farmctl cluster export /opt/export; grep -r . /opt/export"
     assert PASSWORD.split()[0] not in sh(cluster.lab, "node1", texts)
 
 
@@ -111,6 +101,16 @@ def test_a_rollback_restores_the_code_and_the_commands(cluster):
         cluster.wait_worker_runs("v1")
     for node in cluster.nodes:
         assert "gunicorn --workers 2" in sh(cluster.lab, node, "ps -eo args")
+
+
+def test_a_broken_release_is_undone_and_says_why(cluster):
+    with nobody_fails(cluster) as crowd:
+        done = cluster.deploy("sed -i s/v2/v3/ shop/urls.py; echo 'import forgotten_library' >>shop/wsgi.py")
+        sh(cluster.lab, "node1", f"cd {SHOP}; git reset -q --hard HEAD~")
+        assert (done.returncode, "forgotten_library" in done.stderr) == (1, True), done.stderr
+        wait_all_serve(cluster, crowd, "v1", "welcome")
+        cluster.wait_worker_runs("v1")
+    assert "v3" not in {view.release for view in crowd.all_views()}
 
 
 def test_a_fourth_node_needs_only_join(cluster):

@@ -19,12 +19,12 @@ STREAMS = (visits.RequestKind.WEBSOCKET, visits.RequestKind.EVENTS)
 # As an upgrade of their packages does.
 UPGRADE = "systemctl restart nginx shop farmd && echo patched >>/var/log/patched"
 WORKER = """
-mkdir -p /srv/jobs /root/jobs /root/release; echo 1 >/srv/jobs/version; echo 2 >/root/release/version
+mkdir -p /srv/jobs /opt/jobs /opt/release; echo 1 >/srv/jobs/version; echo 2 >/opt/release/version
 echo 'trap "rm /tmp/job && sleep 40 && touch /tmp/job-done; exit" TERM; while sleep 1; do :; done' >/etc/jobs.sh
 printf '%s\\n' [Service] WorkingDirectory=/srv/jobs 'ExecStart=/bin/sh /etc/jobs.sh' KillMode=mixed \\
     TimeoutStopSec=300 >/etc/systemd/system/jobs.service
 printf '%s\\n' 'mode = "light"' 'services = ["jobs"]' 'script_timeout = "10s"' 'shared = [{ path = "/srv/jobs" }]' \\
-    >/root/jobs/module.toml
+    >/opt/jobs/module.toml
 """
 IS_WORKING = "! systemctl -q is-active jobs || echo yes"
 
@@ -141,8 +141,8 @@ def test_the_guides_update_installs_a_new_kernel_keeps_an_edited_file_and_asks_f
 def test_a_worker_finishes_its_job_at_a_deployment_and_when_a_patch_drains_its_node(site):
     """The job outlasts the patience of the checks, and the time that an unhealthy service gets to stop."""
     site.run_on_all(WORKER)
-    site.run("node1", "farmctl --timeout 120 module add /root/jobs --yes; farmctl sync /srv/jobs --accept overwrite")
-    for command in ("farmctl deploy /root/release --to /srv/jobs", "farmctl patch -- true"):
+    site.run("node1", "farmctl --timeout 120 module add /opt/jobs --yes; farmctl sync /srv/jobs --accept overwrite")
+    for command in ("farmctl deploy /opt/release --to /srv/jobs", "farmctl patch -- true"):
         site.farm.wait("the worker runs", lambda: any(site.run(node, IS_WORKING) for node in site.nodes))
         site.run_on_all(f'rm -f /tmp/job-done; [ -z "$({IS_WORKING})" ] || touch /tmp/job')
 

@@ -16,6 +16,7 @@ import typer.main
 from bench import figures
 from farmd.base.manual import title_of, topics
 from farmd.cli.command_line import build_app
+from farmd.config.app.reader import parse_app
 from farmd.config.farm.schema import FarmFile, known_keys, tables_of
 from farmd.config.module.reader import load_module
 from farmd.config.module.schema import ModuleFile
@@ -108,6 +109,9 @@ def test_each_key_in_the_manuals_examples_exists() -> None:
     }
     shown = set()
     for block in (block for page in WRITTEN for block in blocks(page, "toml") if "issuer" not in block):
+        if "[web]" in block:
+            parse_app(block)
+            continue
         for name, value in tomllib.loads(block).items():
             shown.add((None, name))
             if any(table == name for table, _ in known):

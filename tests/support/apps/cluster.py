@@ -56,11 +56,11 @@ class ApplicationCluster:
     def set_up_shop(self):
         """Type the guide's commands, and return their output."""
         lines = [f"DATABASE_HOST={self._database_host}", f'DATABASE_PASSWORD="{PASSWORD}"', "GREETING=hello"]
-        self.lab.server("node1").path("/root/shop.env").write_text("\n".join(lines) + "\n")
+        self.lab.server("node1").path("/opt/shop.env").write_text("\n".join(lines) + "\n")
         sh(self.lab, "node1", make_shop())
         commands = recipe(GUIDE, "--env-file").replace("--agree-tos", f"--agree-tos --server {self._acme_url}")
         assert len(commands.splitlines()) <= 3
-        return self.type_in(f"export HOME=/root; cd {SHOP}\n{commands}")
+        return self.type_in(f"export HOME=/opt; cd {SHOP}\n{commands}")
 
     def set_up_chat(self):
         sh(self.lab, "node1", f"export HOME=/root\n{make_chat()}")

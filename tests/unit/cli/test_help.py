@@ -109,7 +109,7 @@ def test_topics_are_listed_and_guessed(ctl, capsys, pages):
     assert re.search(r"runbooks:\n  no-quorum +No quorum\n", ctl("help", "topics").out)
     for wrong in ("no-qorum", "../limits"):
         assert run(["help", wrong]) == ExitCode.NOT_FOUND
-    assert "Did you mean `farmctl help no-quorum`?" in capsys.readouterr().err
+    assert "Did you mean `farmctl help no-quorum`" in capsys.readouterr().err
 
 
 def test_every_page_of_the_manual_can_be_shown():

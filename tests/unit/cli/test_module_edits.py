@@ -70,6 +70,7 @@ def server(tmp_path, monkeypatch):
     (tmp_path / "modules/db").mkdir(parents=True)
     server = MagicMock(follow=Session(tmp_path).follow)
     server.client().module().data = DATABASE | {"state": "STOP"}
+    server.client().configuration().data = {"modules": {}}
     server.change.side_effect = lambda *_, module, **__: store.remove(tmp_path / "farm.toml", module)
 
     def commit(*arguments: object, **wanted: object) -> Any:

@@ -172,7 +172,7 @@ def test_add_says_how_long_clients_will_wait_and_what_it_sets(
     plan = asyncio.run(catalogue.plan(name, wanted, "node1", {}))
     data: Any = {"text": plan.text, "notes": plan.notes, "starts_in_seconds": plan.start_s}
 
-    Session(Path()).follow(module_add._propose(data, wanted, MagicMock(yes=True)))
+    Session(Path()).follow(module_add.propose(data, wanted, MagicMock(yes=True)))
 
     said = " ".join(capsys.readouterr().err.split())
     assert f"clients wait {wait} Its recovery from the crash comes on top" in said

@@ -60,7 +60,8 @@ DECISIONS = {
     Effect.REFUSED: (
         "mode nodes directories exclude image user_ids group_ids works_in local mirror_port takeover default_primary",
         "ack standby_timeout disk_timeout trial trial_at floating priorities failback failback_delay",
-        "backup: command every at timeout",
+        "backup: command every at timeout restore restore_in shared",
+        "timer: name service schedule timeout",
         "hook: command on user instance group nodes",
         "route: ip nodes",
         "routing_rule: ip nodes",
@@ -92,6 +93,7 @@ OTHER_MODES = {
     "failback": "failback = true",
     "failback_delay": 'failback_delay = "5s"',
     "backup": 'backup = { command = "true" }',
+    "timer": 'timer = [{ name = "a", service = "a", schedule = "daily" }]',
     "hook": 'hook = [{ command = "true" }]',
     "route": 'route = [{ ip = "10.0.0.0/8 via 192.0.2.1" }]',
     "routing_rule": 'routing_rule = [{ ip = "from 192.0.2.100 table 5" }]',

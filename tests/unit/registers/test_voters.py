@@ -346,7 +346,7 @@ async def test_a_server_goes_on_alone_only_without_a_majority(tmp_path: Path, mo
     view = SimpleNamespace(ballot=Ballot(7, NodeId(2), BootId(1)))
     report = SimpleNamespace(has_lease=True, view=view, heard=set(ALL))
     monkeypatch.setattr(keeper, "_require_link", lambda: asyncio.sleep(0, engine))
-    monkeypatch.setattr(supervisor, "_report", lambda _: asyncio.sleep(0, report))
+    monkeypatch.setattr(keeper, "_fetch_report", lambda _: asyncio.sleep(0, report))
 
     with pytest.raises(Refused, check=QUORUM_IS_THERE.matches):
         await keeper.go_on_alone()
