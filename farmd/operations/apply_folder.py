@@ -28,7 +28,7 @@ from farmd.operations import change
 from farmd.operations.clients import Clients
 from farmd.operations.cluster_folder import InForce
 from farmd.operations.module_change import require_started, wait_for_module
-from farmd.operations.module_condition import condition
+from farmd.operations.module_condition import condition, fault_of
 from farmd.operations.module_remove import refuse_removal, remove_module
 from farmd.operations.progress import Progress, Steps, done, is_restarting, retry, wait
 from farmd.operations.restore import rebuild
@@ -119,6 +119,10 @@ def apply_folder(run: Run[SpooledFolder, ApplyState]) -> Steps[None]:
         now = read_in_force(cluster, farm_toml)
     yield from _commit(cluster, now, order, everything)
     yield from rebuild.finish(cluster, order.restores)
+    with suppress(FarmError):
+        for data in cluster.client().modules().data["modules"]:
+            if data["name"] in order.changes and data["mode"] == "farm" and fault_of(data):
+                yield Progress("fault", condition(data), values={"module": data["name"]}, kind="warning")
     yield done("the folder is in force")
 
 

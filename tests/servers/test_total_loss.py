@@ -34,6 +34,7 @@ def old():
         let_nodes_reach_the_backup_host(site.lab)
         site.run("node3", "systemctl disable --now postgresql")
         site.form()
+        site.run("node1", f"""sed -i 's/"nginx"]/"{UNIT}", &/' /etc/farmd/modules/nginx/module.toml; farmctl apply""")
         sql(site.lab, "CREATE TABLE t (client int, n int, PRIMARY KEY (client, n))", "10.77.0.11")
         sql(site.lab, "CREATE TABLE orders AS SELECT generate_series(1, 5000) AS n", "10.77.0.11")
         site.write("node1", {"/srv/backup.toml": recipe(GUIDE, "[backup]")})
