@@ -29,7 +29,6 @@ from tests.servers.cloning import Servers
 from tests.servers.conftest import newest_package
 
 _NODES = ("node1", "node2", "node3")
-_OWN_UNITS = ("farmd", "farm-engine", "farm-sync", "farm-checks", "farm-web")
 _PROXY = "farm-proxy@*"
 _GOAL = 1.5
 _SETTLE_S = 20
@@ -72,12 +71,18 @@ def are_served(lab: Lab, count: int) -> bool:
     return all(sum(module["serving"] for module in status["modules"]) == count + 1 for status in statuses)
 
 
+def own_units(lab: Lab) -> list[str]:
+    """Return the services of farmd itself that run on the first node."""
+    listing = sh(lab, "node1", "systemctl list-units --state=running --plain --no-legend 'farm*.service'")
+    units = [line.split()[0].removesuffix(".service") for line in listing.splitlines()]
+    return [unit for unit in units if not unit.startswith(("farm-app-", "farm-proxy@"))]
+
+
 def cost_at_rest(lab: Lab, count: int, seconds: float) -> dict[str, dict[str, float]]:
     """Return the mean processor time and memory of the nodes by unit, and as `all` the sum of farmd's own."""
     time.sleep(_SETTLE_S)
-    meters = {
-        unit: [NodeMeter(lab.server(node), f"{unit}.service") for node in _NODES] for unit in (*_OWN_UNITS, _PROXY)
-    }
+    units = own_units(lab)
+    meters = {unit: [NodeMeter(lab.server(node), f"{unit}.service") for node in _NODES] for unit in (*units, _PROXY)}
     time.sleep(seconds)
     costs = {}
     for unit, node_meters in meters.items():
@@ -87,7 +92,7 @@ def cost_at_rest(lab: Lab, count: int, seconds: float) -> dict[str, dict[str, fl
             "memory_mb": round(fmean(cost.memory_mb for cost in by_node), 1),
         }
     assert are_served(lab, count), "an application has failed meanwhile"
-    costs["all"] = {name: round(sum(costs[unit][name] for unit in _OWN_UNITS), 2) for name in costs[_PROXY]}
+    costs["all"] = {name: round(sum(costs[unit][name] for unit in units), 2) for name in costs[_PROXY]}
     return costs
 
 
