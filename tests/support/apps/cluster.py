@@ -3,6 +3,7 @@
 
 import re
 import shlex
+from collections import defaultdict
 from contextlib import contextmanager
 
 from farmd.lab import visits
@@ -23,6 +24,7 @@ PACKAGES = (
 )
 PASSWORD = "p4ss 'w0rd' $HOME #x"
 CHAT_NAME = f"chat.{DOMAIN}"
+_DJANGO_START_S = 10
 _AS_INSTALLED = f"""
 ip route replace default via {GATEWAY}
 update-ca-certificates
@@ -118,8 +120,17 @@ class ApplicationCluster:
         return self.rows("SELECT number, array_agg(node) FROM orders_job GROUP BY 1 HAVING count(*) > 1")
 
     def repeated_timers(self):
-        slot = f"floor(extract(epoch FROM at) / {TIMER_S})"
-        return self.rows(f"SELECT {slot}, array_agg(at) FROM orders_cleanup GROUP BY 1 HAVING count(*) > 1")
+        """Return the timer's runs, for each scheduled time that has had several."""
+        runs_by_slot = defaultdict(list)
+        for at_s in map(float, self.rows("SELECT extract(epoch FROM at) FROM orders_cleanup ORDER BY at")):
+            runs_by_slot[at_s // TIMER_S].append(at_s)
+        repeated = []
+        for slot, runs in runs_by_slot.items():
+            # A run that a deployment has held up can begin just before the next time, and write its row after that.
+            has_late_run = slot - 1 not in runs_by_slot and runs[0] % TIMER_S < _DJANGO_START_S
+            if len(runs) > 1 + has_late_run:
+                repeated.append(runs)
+        return repeated
 
     def join(self, node):
         invitation = sh(self.lab, "node1", "farmctl invite")
