@@ -163,7 +163,7 @@ class SyncAgent:
         if node.view.members != before.members or not before.received_s:
             self._upkeep.wake()
         return {
-            "settings": self._settings.digest(),
+            "settings": self._settings.digest,
             "sure_ns": self._upkeep.sure_ns,
             "paths": self._upkeep.paths,
             "away_ns": node.view.away_ns,

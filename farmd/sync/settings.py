@@ -7,11 +7,12 @@ import hashlib
 import json
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass
+from functools import cached_property
 
 from farmd.config.shared_paths import SYNC_PORT, SharedPath
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class SyncSettings:
     """The sync agent's settings, as plain values."""
 
@@ -44,6 +45,7 @@ class SyncSettings:
         """Return the settings as the JSON text of the agent's settings file."""
         return json.dumps(asdict(self), indent=1)
 
+    @cached_property
     def digest(self) -> str:
-        """Return a digest of the settings, by which farmd sees whether a running agent has them."""
+        """A digest of the settings, by which farmd sees each second whether a running agent has them."""
         return hashlib.sha256(self.text().encode()).hexdigest()

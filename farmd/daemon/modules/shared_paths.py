@@ -218,7 +218,7 @@ class SharedPaths(Controller):
         """
         status = await calls.GetSyncStatus(members, self._gate.away_ns).send(self._process.ask, within_s=_ANSWER_S)
         self._gate.record_status(status)
-        self._is_ending = status["settings"] != self._settings.digest()
+        self._is_ending = status["settings"] != self._settings.digest
         self._is_ready = not self._is_ending
         if self._is_ending:
             await calls.EndSyncAgent().send(self._process.ask, within_s=_ANSWER_S)  # It does so when it is idle.

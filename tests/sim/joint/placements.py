@@ -118,7 +118,7 @@ class _SyncAgent:
         await asyncio.Event().wait()
 
     async def ask(self, _, *, within_s, members, away_ns):
-        digest = self._server.daemon.paths._settings.digest()
+        digest = self._server.daemon.paths._settings.digest
         return await call(self._server.system, partial(self._status, members, away_ns), within_s) | {"settings": digest}
 
     async def _status(self, members, away_ns):
