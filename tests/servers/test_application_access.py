@@ -76,12 +76,14 @@ class Cluster:
         for node in NODES:
             pid = sh(self.lab, node, f"systemctl show -P MainPID farm-app-shop@{process}").strip()
             if pid != "0":
-                data = bytes.fromhex(sh(self.lab, node, f"od -An -v -tx1 /proc/{pid}/environ")).decode()
+                data = bytes.fromhex(sh(self.lab, node, f"od -An -v -tx1 /proc/{pid}/environ || true")).decode()
                 found[node] = dict(line.split("=", 1) for line in data.split("\0") if line)
         return found
 
     def greetings(self):
-        return [env["GREETING"] for process in ("web", "worker-mail") for env in self.environments(process).values()]
+        """Return each process's greeting; None for one that is just starting or ending."""
+        processes = [env for process in ("web", "worker-mail") for env in self.environments(process).values()]
+        return [env.get("GREETING") for env in processes]
 
     def wait_healthy(self):
         for node in NODES:
