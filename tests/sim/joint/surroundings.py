@@ -49,7 +49,7 @@ async def _nothing(*_: object, **__: object) -> None:
 
 async def _show(_: str) -> SimpleNamespace:
     may_fail()
-    return SimpleNamespace(runs=here().service.runs, used_ns=0)
+    return SimpleNamespace(runs=here().service.runs, used_ns=0, stop_s=0)
 
 
 def _save(_: object, now: memory.ModuleMemory) -> None:
