@@ -114,7 +114,7 @@ class Tasks:
 
 @pytest.fixture(scope="module")
 def tasks(module_servers, package):
-    tasks = Tasks(lab := module_servers(len(NODES), packages=PACKAGES, debian=13))
+    tasks = Tasks(lab := module_servers(len(NODES), packages=PACKAGES, debian=(13,)))
     install_on_all(lab, package)
     tasks.on_all("systemctl disable --now nginx")
     sh(lab, "node2", "ln -sf /usr/share/zoneinfo/Asia/Kathmandu /etc/localtime")
