@@ -67,7 +67,7 @@ SUBJECTS = {
     "cext/checksum": f"{_SHARED_PATHS} checksum/* mirror/*",
     "farmd/filter": _PACKETS,
     "farmd/cluster": f"{_MEMBERSHIP} {_PACKETS} {_CHANGES} {_NETWORK}",
-    "farmd/proxy": "servers/reference_site servers/proxy servers/proxied_apache servers/proxy_upgrade servers/sites",
+    "farmd/proxy": "servers/reference_site servers/proxy servers/proxied_apache servers/proxy_upgrade servers/host_*",
     "farmd/blocking": "servers/refusing lab/blocks",
     "farmd/balancing": _BALANCING,
     "farmd/traffic": f"{_BALANCING} browser/pages",

@@ -1,183 +1,109 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Hand-written modules share a proxy by host name, on two servers with pebble. The tests build on each other."""
+"""farmd sees the reference site's errors in the site's own log, and says so when it sees none.
+
+The tests build on each other.
+"""
 
 import json
-import threading
-from collections import Counter
-from contextlib import contextmanager
+import tomllib
 
 import pytest
 
-from farmd.findings.catalogue.proxy import ACME_ACCOUNT_MISSING, HOST_NOT_IN_DNS
-from farmd.lab.farm import Farm
-from farmd.lab.plan import GATEWAY, VIP
-from tests.servers.applications import sh
-from tests.servers.bytecode import install_on_all
-from tests.servers.documents import recipe
-from tests.servers.terminal import type_in
-from tests.support.authority import authority
+from farmd.findings.catalogue.access_logs import ACCESS_LOG_SILENT
+from farmd.lab import visits
+from farmd.lab.plan import SITE_NAME
+from farmd.lab.site import ADD_MODULE, CODE, SITE_LOG, UNIT, release_files
+from tests.support.reference_site import cloned_site
 
-pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.lab
 
-PACKAGES = (
-    *("certbot", "git", "haproxy", "postgresql", "nodejs", "npm"),
-    *("gunicorn", "python3-django", "python3-psycopg2", "python3-venv"),
-)
-GUIDE = "how-to/proxy.md"
-NODES = ("node1", "node2")
-SHOP, LATE, BLOG = "shop.example.com", "late.example.com", "blog.example.com"
-_AS_INSTALLED = f"""
-ip route replace default via {GATEWAY}
-echo nameserver 127.0.0.1 >/etc/resolv.conf
-update-ca-certificates
-rm /etc/nginx/conf.d/farm.conf /var/www/stream.txt
-ln -s ../sites-available/default /etc/nginx/sites-enabled/
-systemctl restart nginx
-systemctl disable --now postgresql
-useradd --system shop
-mkdir -p /srv/shop/files /srv/pages
-echo shop >/srv/pages/index.html
-echo styles >/srv/shop/files/site.css
-chown -R shop /srv/shop; chmod 700 /srv/shop
-cat >/etc/systemd/system/shop.service <<END
-[Service]
-ExecStart=/usr/bin/python3 -m http.server --directory /srv/pages 8000
-END
-systemctl daemon-reload
-"""
-_SHOP_MODULE = f"""
-services = ["shop"]
-site = {{ hosts = ["{LATE}", "{SHOP}"], port = 8000, static = {{ "/static/" = "/srv/shop/files" }} }}
-shared = [{{ path = "/srv/shop" }}]
-release = [{{ path = "/srv/shop", user = "shop", prepare_command = "true" }}]
-"""
-_BLOG_SITE = """
-sed -i 's/80 default_server/8080 default_server/' /etc/nginx/sites-available/default
-echo blog >/var/www/html/index.html
-systemctl enable --now nginx
-"""
+MODULE_TOML = "/etc/farmd/modules/nginx/module.toml"
+NEW_LOG = "/var/log/nginx/new.log"
+DEPLOY = f"farmctl deploy /srv/release --to {CODE} --canary 30 --canary-time 15 2>&1"
+BLOG = "server { listen 80; server_name blog.test; root /srv/blog; }"
 
 
 @pytest.fixture(scope="module")
-def lab(module_servers, package, tmp_path_factory):
-    lab = module_servers(len(NODES), clients=1, packages=PACKAGES)
-    with authority(lab, tmp_path_factory.mktemp("pebble"), NODES) as lab.acme:
-        install_on_all(lab, package)
-        for node in NODES:
-            sh(lab, node, _AS_INSTALLED)
-        sh(lab, "node1", f"farmctl init --vip {VIP} --timing slow")
-        type_in(lab, "node2", f"farmctl join {lab.plan.host('node1').addresses[0].ip} TOKEN")
-        yield lab
+def site():
+    with cloned_site() as site:
+        yield site
 
 
-def get(lab, url):
-    """Return the status and the text of a page."""
-    curl = ["curl", "-sk", "-m", "20", "-w", "\n%{http_code}", "--connect-to", f"::{VIP}:", url]
-    text, _, status = lab.exec("client1", curl).stdout.rpartition("\n")
-    return int(status), text.strip()
+@pytest.fixture
+def crowd(site):
+    with site.crowd(visits.passers_by(12, [visits.page()], keep_s=0)) as crowd:
+        yield crowd
 
 
-def wait_page(lab, url, status, text=""):
-    def all_get_it():
-        return all(get(lab, url) == (status, text) for _ in range(10))
-
-    Farm(lab).wait(f"{url} answers {status} {text}", all_get_it, seconds=180)
+def module(site):
+    return tomllib.loads(site.run("node2", f"cat {MODULE_TOML}"))
 
 
-def problems(lab, kind):
-    return [problem for node in NODES for problem in Farm(lab).status(node)["problems"] if kind.matches(problem)]
+def shown_errors(site):
+    """The cell ERR of `farmctl status`; "" while there is no traffic."""
+    rows = [line.split() for line in site.run("node1", "farmctl status || :").splitlines()]
+    head = next(i for i, row in enumerate(rows) if row[:1] == ["SERVICE"])
+    return rows[head + 1][-2] if "ERR" in rows[head] else ""
 
 
-def orders(lab):
-    events = ((node, event) for node in NODES for event in Farm(lab).events(node))
-    return Counter((node, event["data"]["host"]) for node, event in events if "certificate-ordered" in event["type"])
+def warns_of_silence(site):
+    return any(map(ACCESS_LOG_SILENT.matches, site.farm.status("node1")["problems"]))
 
 
-def tell_dns(lab, order, **values):
-    """Change what the authority's resolver answers."""
-    assert lab.exec("client1", ["curl", "-sf", "-d", json.dumps(values), f"127.0.0.1:8055/{order}"]).returncode == 0
+def write_release(site, files):
+    site.write("node1", {f"/srv/release/{path}": text for path, text in files.items()})
 
 
-@contextmanager
-def shop_is_untouched(lab):
-    answers, is_over = Counter(), threading.Event()
+def test_module_add_finds_the_sites_log_and_checks_the_application_behind_the_redirect(site, crowd):
+    added = module(site)
 
-    def visit():
-        while not is_over.wait(0.05):
-            answers.update(get(lab, f"https://{SHOP}{path}") for path in ("/", "/static/site.css"))
-
-    visitor = threading.Thread(target=visit)
-    visitor.start()
-    try:
-        yield
-    finally:
-        is_over.set()
-        visitor.join()
-    assert answers.keys() == {(200, "shop"), (200, "styles")}, answers
+    assert added["access_log"][0] == SITE_LOG
+    assert [(check["host"], check["http"][:5]) for check in added["check"] if "host" in check] == [(SITE_NAME, "https")]
+    site.farm.wait("the errors are known", lambda: shown_errors(site) == "0%", seconds=60)
 
 
-def test_a_site_is_served_in_plain_http_in_place_of_the_packages_nginx(lab):
-    sh(lab, "node1", f"mkdir /var/tmp/shop; cat >/var/tmp/shop/module.toml <<'END'{_SHOP_MODULE}END")
-    sh(lab, "node2", "mv /usr/sbin/nginx /usr/sbin/away")
-    refused = lab.server("node1").run(["farmctl", "module", "add", "/var/tmp/shop"], timeout=120)
-    sh(lab, "node2", "mv /usr/sbin/away /usr/sbin/nginx")
-    assert "nginx, which is not installed on node2" in " ".join(refused.stderr.split())
+def test_the_affinity_of_a_module_that_serves_is_changed(site):
+    site.run("node1", "farmctl module add nginx --affinity client-ip-port --yes")
+    site.wait_healthy()
 
-    type_in(lab, "node1", "farmctl module add /var/tmp/shop\nfarmctl module add proxy")
-    wait_page(lab, f"http://{SHOP}/", 200, "shop")
-    wait_page(lab, f"http://{SHOP}/static/site.css", 200, "styles")
-    assert get(lab, f"http://{BLOG}/")[0] == 404
-    for node in NODES:
-        assert sh(lab, node, "systemctl is-enabled nginx || true").strip() == "disabled"
-        assert set(sh(lab, node, "ps -C nginx -o user=").split()) == {"shop"}
-    Farm(lab).wait("the missing account is named", lambda: problems(lab, ACME_ACCOUNT_MISSING), seconds=60)
+    assert {rule["affinity"] for rule in site.farm.status("node3")["rules"]} == {"client-ip-port"}
 
 
-def test_one_node_gets_the_certificates_and_a_name_that_is_not_ready_holds_up_no_other(lab):
-    tell_dns(lab, "set-servfail", host=LATE)
-    register = recipe(GUIDE, "--agree-tos").replace("--agree-tos", f"--agree-tos --server {lab.acme}")
-    type_in(lab, "node2", f"{register}\n{register}")
-    wait_page(lab, f"http://{SHOP}/", 301)
-    wait_page(lab, f"https://{SHOP}/", 200, "shop")
-    Farm(lab).wait("the late name is named", lambda: problems(lab, HOST_NOT_IN_DNS), seconds=90)
-    (problem,) = problems(lab, HOST_NOT_IN_DNS)
-    assert problem["values"]["host"] == LATE
-    assert get(lab, f"http://{LATE}/") == (200, "shop")
+def test_after_the_log_has_moved_status_and_canary_say_that_they_see_no_statuses(site, crowd):
+    site.run("node1", f"sed -i 's|{SITE_LOG}|{NEW_LOG}|' /etc/nginx/conf.d/shop.conf; farmctl sync")
+    restart = f'/^path = "\\/var\\/www"/a reload_command = "systemctl try-restart {UNIT}"'
+    site.run("node1", f"sed -i '{restart}' {MODULE_TOML}; farmctl apply")  # A new farmd has not seen the log grow.
+    site.wait_healthy()
 
-    with shop_is_untouched(lab):
-        tell_dns(lab, "clear-servfail", host=LATE)
-        for node in NODES:
-            sh(lab, node, f"echo {VIP} {LATE} >>/etc/hosts")
-        wait_page(lab, f"http://{LATE}/", 301)
-    Farm(lab).wait("the finding is over", lambda: not problems(lab, HOST_NOT_IN_DNS), seconds=60)
-    (orderer,) = {node for node, _ in orders(lab)}
-    assert orders(lab)[orderer, SHOP] == 1
-
-    def serial():
-        ask = f"openssl s_client -connect {VIP}:443 -servername {SHOP} </dev/null | openssl x509 -noout -serial"
-        return lab.exec("client1", ["sh", "-c", ask]).stdout
-
-    old = serial()
-    (other,) = set(NODES) - {orderer}
-    sh(lab, other, f"certbot renew --force-renewal --no-random-sleep-on-renew --cert-name {SHOP}")
-    Farm(lab).wait("it is renewed", lambda: not {serial() for _ in range(10)} & {old, ""}, seconds=60)
+    site.farm.wait("status warns", lambda: warns_of_silence(site), seconds=90)
+    assert shown_errors(site) == "-"
+    assert not json.loads(site.run("node1", "farmctl --json top"))["data"]["services"][0]["traffic"]["has_statuses"]
+    write_release(site, release_files("v2"))
+    said = " ".join(site.run("node1", DEPLOY).split())
+    assert "saw no HTTP statuses of nginx" in said
+    assert "fared no worse" not in said
 
 
-def test_an_nginx_module_comes_fails_and_goes_beside_the_site(lab):
-    with shop_is_untouched(lab):
-        for node in NODES:
-            sh(lab, node, _BLOG_SITE)
-        type_in(lab, "node1", "farmctl module add nginx --port 8080 --affinity client-ip-port")
-        taken = f"farmctl module add proxy --to nginx:8080 --host {SHOP} --yes"
-        assert f"have the host name {SHOP}" in lab.server("node1").run(taken.split(), timeout=120).stderr
-        type_in(lab, "node1", recipe(GUIDE, "--host"))
-        wait_page(lab, f"https://{BLOG}/", 200, "blog")
-        wait_page(lab, f"http://{BLOG}/", 301)
+def test_adding_again_brings_the_new_log_and_a_new_sites_root(site, crowd):
+    site.write("node1", {"/srv/blog/index.html": "blog\n", "/etc/nginx/conf.d/weblog.conf": BLOG})
+    site.run("node1", f"farmctl sync; {ADD_MODULE} --yes")
+    site.farm.wait("the root is published", lambda: "blog" in site.run("node1", "farmctl sync status"), seconds=60)
+    site.run("node1", "farmctl sync")
+    site.wait_healthy()
 
-        for node in NODES:
-            sh(lab, node, "farmctl module stop nginx")
-        assert {get(lab, f"https://{BLOG}/")[0] for _ in range(100)} == {503}
-        assert all(Farm(lab).has_full_share(node, "proxy") for node in NODES)
+    assert NEW_LOG in module(site)["access_log"]
+    assert site.run("node3", "cat /srv/blog/index.html") == "blog\n"
+    site.farm.wait("the errors are known", lambda: shown_errors(site) == "0%", seconds=60)
+    assert not warns_of_silence(site)
 
-        type_in(lab, "node1", "farmctl module remove nginx")
-        wait_page(lab, f"https://{BLOG}/", 404, "No site has this name.")
+
+def test_a_canary_whose_pages_fail_under_https_is_undone(site, crowd):
+    files = release_files("v3")
+    files["app.py"] = files["app.py"].replace('BROKEN_PAGE = "/broken"', "BROKEN_PAGE = PAGE")
+    write_release(site, files)
+
+    said = " ".join(site.run("node1", f"{DEPLOY} || echo failed").split())
+
+    assert "got errors" in said
+    assert said.endswith("failed")
+    assert site.run("node1", f"cat {CODE}/release") == "v2\n"

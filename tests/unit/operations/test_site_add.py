@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`module add proxy --host` changes two modules or neither. farmd is a stand-in; tests/servers/test_sites.py has it."""
+"""`module add proxy --host` changes two modules or neither. farmd is a stand-in here, and real in `servers/`."""
 
 from pathlib import Path
 from unittest.mock import Mock

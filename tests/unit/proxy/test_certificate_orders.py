@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""farmd orders certificates within the authority's limits. tests/servers/test_sites.py runs certbot itself."""
+"""farmd orders certificates within the authority's limits. tests/servers/test_host_names.py runs certbot itself."""
 
 import os
 
