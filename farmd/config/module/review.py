@@ -99,7 +99,7 @@ def check_rules(module: ModuleConfig) -> None:
 def _value_findings(module: ModuleConfig) -> Iterator[Finding]:
     """Yield findings about a module that does nothing, is too large, or has odd values, variables or directories."""
     file = module.source
-    if not (module.pair or module.vips or module.checks or module.hooks or called_scripts(module)):
+    if not (module.pair or module.vips or module.checks or module.hooks or module.timers or called_scripts(module)):
         yield file_findings.DOES_NOTHING(file=file)
     if module.vips and not module.rules:
         yield file_findings.NO_RULE()
