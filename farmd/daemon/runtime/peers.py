@@ -167,16 +167,18 @@ class ClusterNodes(Controller):
         query_string = request.scope["query_string"].decode("ascii")
         query = f"?{query_string}" if query_string else ""
         within_s = _parse_timeout(request.headers.get("farmd-within", ""))
+        operation = request.headers.get("farmd-operation", "")
         answer = await self._exchange(
-            member, request.state.caller, request.method, f"/v1/{rest}{query}", body, within_s
+            member, request.state.caller, request.method, f"/v1/{rest}{query}", body, within_s, operation
         )
         return Response(answer.body, answer.status, media_type="application/json")
 
     async def _exchange(
-        self, member: Member, caller: Caller, method: str, path: str, body: bytes, within_s: float
+        self, member: Member, caller: Caller, method: str, path: str, body: bytes, within_s: float, operation: str = ""
     ) -> HttpAnswer:
         """Send an API request to `member` with a signed token that names `caller`, and return the raw answer.
 
+        `operation` is the ident of the planned operation that asks, whose lock must not refuse it there.
         Raises FarmError if `member` cannot be reached, or does not answer within `within_s`.
         """
         request_digest = passes.digest(method, path, body)
@@ -185,6 +187,7 @@ class ClusterNodes(Controller):
             "Content-Type": "application/json",
             "Farmd-Within": f"{within_s:g}",
         }
+        headers |= {"Farmd-Operation": operation} if operation else {}
         try:
             async with asyncio.timeout(within_s):
                 return await self._ask(member, method, path, headers, body)
