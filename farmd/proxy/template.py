@@ -107,9 +107,12 @@ frontend site
 {choose_backend}
 {sections}
 """
+_NO_REUSE = """
+    # gunicorn closes an idle connection after 2 s, and HAProxy may keep one that long. A POST could cross that.
+    option http-server-close"""
 _BACKENDS = """\
 backend {requests}
-    balance {balance}
+    balance {balance}{no_reuse}
     stick-table type integer size 1 store http_fail_rate(1s)
     http-request set-var(txn.farmd_port) str({port})
     # Repeats that fail, too, may be five a second and a fifth of all requests.
@@ -351,6 +354,7 @@ def _backend_sections(site: ProxySite, upstream: Upstream, routings: Routings) -
         requests=backends.requests,
         streams=backends.streams,
         prefer_own=prefer_own,
+        no_reuse="" if upstream.is_default else _NO_REUSE,
         request_servers=_server_lines(site, upstream, routing, upstream.port),
         stream_servers=_server_lines(site, upstream, routing, upstream.port, tracked=backends.requests),
     )

@@ -2,6 +2,7 @@
 """The installed HAProxy on loopback, under the shipped controller, before three applications that a test can break."""
 
 import asyncio
+import itertools
 import os
 import signal
 import subprocess
@@ -68,14 +69,18 @@ class Application:
     is_frozen: bool = False
     """What its node's kernel says while it does not run."""
     more_headers: str = ""
+    ends_idle_connections: bool = False
+    """It closes each connection just as the second request arrives."""
     seen: list = field(default_factory=list)
     runs: asyncio.Event = field(default_factory=asyncio.Event)
     slow_may_end: asyncio.Event = field(default_factory=asyncio.Event)
 
     async def serve(self, reader, writer):
         with closing(writer), suppress(OSError, EOFError, asyncio.CancelledError):
-            while True:
+            for earlier_requests in itertools.count():
                 line, headers = await read_head(reader)
+                if earlier_requests and self.ends_idle_connections:
+                    return
                 method, path, _ = line.split()
                 if headers.get("user-agent") != "farmd":
                     self.seen.append((method, path, headers))

@@ -41,6 +41,14 @@ async def test_each_spelling_of_a_name_reaches_its_site_and_other_names_get_404_
             assert (await rig.ask(host="x,blog.example")).node in (None, *NODES)  # HAProxy 3.0 refuses it by itself.
 
 
+async def test_no_post_crosses_the_end_of_an_idle_connection_to_a_site():
+    async with proxy_rig() as rig:
+        for application in (await rig.listen("blog", BLOG_PORT)).values():
+            application.ends_idle_connections = True
+        async with rig.farmd(sites=BLOG):
+            assert {(await rig.ask("POST", host="blog.example")).status for _ in range(20)} == {200}
+
+
 async def test_each_site_has_its_own_weights_and_its_own_canary():
     async with proxy_rig() as rig:
         await rig.listen("blog", BLOG_PORT)
