@@ -24,7 +24,7 @@ _BODY_S = 10.0
 _ANSWER_S = 90.0
 """Longer than any long poll."""
 _RESTART_S, _TRY_S = 4.0, 0.1
-_HEADERS = ("authorization", "content-type", "farmd-within")
+_HEADERS = ("authorization", "content-type", "farmd-within", "farmd-operation")
 """The only headers that farmd gets."""
 
 
