@@ -80,13 +80,14 @@ class ApplicationCluster:
         return int(status), text
 
     def wait_certificate(self, host):
-        """Wait until every node shows the authority's certificate for `host`."""
+        """Wait until every node shows the authority's certificate for `host`, and redirects that name to HTTPS."""
         connect = f"openssl s_client -connect {VIP}:443 -servername {host} </dev/null 2>/dev/null"
         show = f"{connect} | openssl x509 -noout -issuer -checkhost {shlex.quote(host)}"
+        show += f"; curl -sI -m 5 --connect-to ::{VIP}: http://{host}/"
 
         def is_served():
             texts = [self.lab.server(node).run(["sh", "-c", show]).stdout for node in self.nodes]
-            return all("Pebble" in text and "does match" in text for text in texts)
+            return all("Pebble" in text and "does match" in text and " 301 " in text for text in texts)
 
         self.farm.wait(f"{host} has a certificate", is_served, seconds=240)
 
