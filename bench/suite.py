@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The benches that `make figures` runs, with options that fit them into about 75 minutes on two cores."""
+"""The benches that `make figures` runs, with options that fit them into about 85 minutes on two cores."""
 
 from __future__ import annotations
 
@@ -30,6 +30,7 @@ SUITE = (
     SuiteEntry("deploy", 330, "bench.files.deploy"),
     SuiteEntry("growth", 100, "bench.cost.growth --nodes 3,10 --seconds 10"),
     SuiteEntry("whole_node", 420, "bench.cost.whole_node"),
+    SuiteEntry("applications", 600, "bench.cost.applications"),
     SuiteEntry("idle_connections", 70, "bench.cost.idle_connections"),
     SuiteEntry("filter", 70, "bench.packets.filter --rounds 20"),
     SuiteEntry("accepted", 40, "bench.packets.accepted"),
