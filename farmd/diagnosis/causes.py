@@ -100,6 +100,8 @@ class CauseFinder:
                 continue
             for code in sorted(link.causes & self._by_code.keys()):
                 for (place, _), cause in self._by_code[code].items():
+                    if link.scope is LinkScope.DRAINER:
+                        place = Subject(tuple(cause.values.get("drained", ())))
                     if self._is_in_scope(link, place, subject, node) and self._may_hide(cause, effect, only_repeated):
                         return cause
         return None
@@ -160,6 +162,8 @@ class CauseFinder:
         def may_stop(fault: Fault) -> bool:
             """Return whether `fault` concerns the service or its nodes in a way that could stop the service."""
             first = fault.first
+            if first.code in links.UNDER_WAY:  # Only by what it does to a node.
+                return any(may_stop(Fault(part, fault.impact, part.subject)) for part in fault.consequences)
             if first.reach and not first.subject.services:
                 return True
             if first.subject.services and first.code not in links.AWAY:

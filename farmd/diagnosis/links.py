@@ -48,6 +48,8 @@ class LinkScope(Enum):
     PAIR = auto()
     """On either node of the effect's mirror."""
     CLUSTER = auto()
+    DRAINER = auto()
+    """On any node, if the cause is an operation that has drained the effect's node."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,10 +72,10 @@ def codes(*kinds: FindingKind) -> frozenset[str]:
 # ---- what a cause means for clients. Any other error is a risk, and any other warning is only that ----
 
 TAKEN_OUT = codes(members.NODE_DRAINED, members.NODE_LEAVING, members.NODE_LEFT)
-PLANNED = TAKEN_OUT | codes(
+UNDER_WAY = codes(patching.PATCH_UNDER_WAY, runner.OPERATION_UNDER_WAY)
+PLANNED = TAKEN_OUT | UNDER_WAY | codes(
     members.NODE_JOINING, traffic.NODE_RECOVERING, traffic.ROLL_UNDER_WAY, health.SERVICE_STOPPED,
     health.MODULE_STOPPED, mirrors.MIRROR_STOPPED, updates.APPLICATION_UPDATING,
-    patching.PATCH_UNDER_WAY, runner.OPERATION_UNDER_WAY,
 )
 STANDBY_BEHIND = codes(mirrors.NOT_IN_SYNC, agent.PEER_LOST, agent.RESYNC_FAILED, host.MIRROR_PORT_CLOSED)
 """Both nodes of a mirror report these. The one to look at is the standby."""
@@ -149,6 +151,9 @@ LINKS = (
     CausalLink(codes(mirrors.VOTER_UNREACHABLE, mirrors.VOTER_UNUSABLE), AWAY | codes(members.NODE_JOINING)),
     CausalLink(codes(probes.PACKETS_LOST, engine.FRAMES_DIVERTED), codes(links.LINK_FULL)),
     CausalLink(codes(members.NODE_UNHEARD, probes.PACKETS_LOST, bgp.BGP_SESSION_DOWN), ISOLATED | TAKEN_OUT),
+    # Planned operations
+    CausalLink(codes(traffic.ROLL_UNDER_WAY), UNDER_WAY, LinkScope.CLUSTER),
+    CausalLink(codes(members.NODE_DRAINED), UNDER_WAY, LinkScope.DRAINER),
     # Shared paths
     CausalLink(codes(sync.SYNC_PEER_SILENT, sync.SYNC_PEER_BEHIND), WITHOUT_LEASE | _OLD_FILES),
     CausalLink(codes(sync.SYNC_UNCONFIRMED), WITHOUT_LEASE | codes(sync.SYNC_AGENT_DOWN)),

@@ -130,13 +130,15 @@ def _node_rows(
         if part["group"] == service.name
     }
     is_whole = service.nodes and all(node in measured for node, share in shares.items() if share)
+    problems = (problem for cause in causes for problem in (cause.problem, *cause.consequences))
+    rolled = {node for problem in filter(ROLL_UNDER_WAY.matches, problems) for node in problem["about"]}
     for member in members:
         node = member["name"]
         node_causes = [cause for cause in causes if node in cause.nodes]
         rates = measured.get(node)
         yield NodeRow(
             node,
-            _node_state(statuses.get(node), service, member, node_causes, is_pair=bool(pair)),
+            _node_state(statuses.get(node), service, member, node_causes, is_pair=bool(pair), is_rolled=node in rolled),
             node_causes[0].code if node_causes else "",
             shares.get(node),
             rates.share_of(whole) if rates and whole and is_whole else None,
@@ -151,16 +153,18 @@ def _node_state(
     causes: Sequence[ProblemCause],
     *,
     is_pair: bool,
+    is_rolled: bool,
 ) -> NodeStanding | MemberState:
     """Return the state to show for `member` in the row of `service`, such as serving, standby or faulty.
 
     `status` is that node's own, or None if it gave none. `causes` are those that concern the node. `is_pair` says that
-    the service is mirrored, so that its serving node is shown as primary.
+    the service is mirrored, so that its serving node is shown as primary. `is_rolled` says that a rolling operation is
+    at the node.
     """
     node = member["name"]
     if member["state"] != MemberState.UP:
         return MemberState(member["state"])
-    if any(ROLL_UNDER_WAY.matches(cause.problem) for cause in causes):
+    if is_rolled:
         return NodeStanding.UPDATING
     if causes and (marked := _state_for_cause(causes[0], serves=node in service.nodes)):
         return marked

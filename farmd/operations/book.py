@@ -148,7 +148,8 @@ def findings_about(record: OperationRecord, now_s: float, *, has_lock: bool) -> 
     """Return what `status` says of the open operation `record`. `has_lock` is the result of `holds_lock`."""
     if has_lock:
         kinds = [runner.OPERATION_UNDER_WAY] + [runner.OPERATION_OVERDUE] * (now_s > record.deadline_s)
-        return [runner.for_kind(record.kind, kind)(**_values(record)) for kind in kinds]
+        drained = [record.order["node"]] if record.kind == "remove" else record.state.get("drained", [])
+        return [runner.for_kind(record.kind, kind)(**_values(record), drained=drained) for kind in kinds]
     if now_s > record.deadline_s + _SHOWN_S:
         return []
     cause = record.failure or f"{record.leader}, which ran it, is away"

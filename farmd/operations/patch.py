@@ -217,6 +217,7 @@ class _Patch:
         for step in drain(self._cluster, node, timeout_s=self._within_s):
             if not is_drained and node not in state.drained:
                 state.drained.append(node)
+                self._run.save()  # From now on, no node's status advises to end this drain.
             if step.step in ("move", "cut", "timers"):
                 yield replace(step, text=f"{node}: {step.text}", kind="progress", within_s=self._within_s)
         yield from self._await(node, "handing its work over", lambda: listed(self._served_by(node)))

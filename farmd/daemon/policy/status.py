@@ -46,11 +46,14 @@ from farmd.findings.catalogue.members import (
     SERVES_ALONE,
     SERVES_ALONE_PEER_JOINS,
 )
+from farmd.findings.catalogue.patching import PATCH_UNDER_WAY
+from farmd.findings.catalogue.runner import DRAINED_BY_OPERATION, OPERATION_UNDER_WAY, STEP_OF_OPERATION
 from farmd.findings.catalogue.traffic import (
     DRAINED_NODE_SERVES,
     GROUP_UNSERVED,
     NO_LISTENER,
     NO_SECOND_DATABASE,
+    ROLL_UNDER_WAY,
     TWO_DATABASES,
 )
 from farmd.findings.finding import Finding
@@ -110,6 +113,7 @@ def farm_status(config: FarmConfig, report: EngineReport, now_ns: int, local: Lo
         *report.warnings,
         *([change] if change and is_overdue(report, now_ns) else ()),
     ]
+    findings = list(_without_second_database(list(_as_parts_of_operation(findings))))
     status = FarmStatus(
         farm=config.farm,
         profile=config.profile,
@@ -134,10 +138,7 @@ def farm_status(config: FarmConfig, report: EngineReport, now_ns: int, local: Lo
             )
             for rule in config.rules
         ],
-        problems=[
-            finding.as_problem()
-            for finding in without_repetitions(list(_without_second_database(findings)), config.me.name)
-        ],
+        problems=[finding.as_problem() for finding in without_repetitions(findings, config.me.name)],
         if_fails=if_each_fails(
             config,
             voter_set_in_force(config, report),
@@ -311,6 +312,24 @@ def _not_in_force(
     if local.is_applied:
         return CONFIG_PENDING_APPLIED(newer=newer, older=older or ["the other nodes"])
     return CONFIG_PENDING(newer=newer, first=newer[0], older=older or ["all nodes"])
+
+
+def _as_parts_of_operation(findings: Sequence[Finding]) -> Iterator[Finding]:
+    """Yield `findings`, with the drain and the rolling step of a running operation reworded as its parts.
+
+    Their own remedies do not hold then: the operation ends its drain itself, and outlives the command that began it.
+    """
+    running = (
+        finding for finding in findings if PATCH_UNDER_WAY.matches(finding) or OPERATION_UNDER_WAY.matches(finding)
+    )
+    operation = next(running, None)
+    for finding in findings:
+        if operation and ROLL_UNDER_WAY.matches(finding):
+            yield STEP_OF_OPERATION(**finding.values, command=operation.values["command"])
+        elif operation and NODE_DRAINED.matches(finding) and finding.node in operation.values["drained"]:
+            yield DRAINED_BY_OPERATION(**finding.values, command=operation.values["command"])
+        else:
+            yield finding
 
 
 def _without_second_database(findings: Sequence[Finding]) -> Iterator[Finding]:

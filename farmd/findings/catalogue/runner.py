@@ -3,7 +3,9 @@
 
 from farmd.base.errors import BadRequest, FarmError, NotFound
 from farmd.findings.catalogue import patching, releases, secrets
+from farmd.findings.catalogue.members import NODE_DRAINED
 from farmd.findings.catalogue.rolling import ROLL_BUSY
+from farmd.findings.catalogue.traffic import ROLL_UNDER_WAY
 from farmd.findings.finding import FindingKind, refusal, warning
 
 OPERATION_UNDER_WAY = warning(
@@ -11,6 +13,12 @@ OPERATION_UNDER_WAY = warning(
     "the {what} by {by} is under way{turn:?, at }{turn}",
     "Wait. `farmctl {command} --attach` shows its progress",
     runbook="operations",
+)
+DRAINED_BY_OPERATION = NODE_DRAINED.variant(remedy=OPERATION_UNDER_WAY.remedy, action="")
+STEP_OF_OPERATION = ROLL_UNDER_WAY.variant(
+    text="{server}{is_draining:? lets its requests end}{is_out:? is changed and checked}{is_canary:? is the canary}"
+    "{turn:? ({turn})}",
+    remedy=OPERATION_UNDER_WAY.remedy,
 )
 OPERATION_OVERDUE = warning(
     "operation-overdue",
