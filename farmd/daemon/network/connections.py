@@ -42,6 +42,8 @@ _AFTER_MOVE_S = 1.0
 _REST = 100
 """The pause after a count is at least so many times its processor time, however often buckets move."""
 _DRAIN_REST = 20
+_ADOPTION_S = 1.0
+"""The engine counts a drain's time from the adoption of its view, which may be this long before the view's start."""
 _RECOUNTS = 2
 """A bucket is given up only if so many further counts find it empty, too. One count may skip a living socket."""
 _SESSION_NS = 30_000_000_000
@@ -290,6 +292,8 @@ class SocketCensus(Controller):
         self._has_moved = False
         self._released_ns = 0
         """When this node last gave buckets away."""
+        self._drained_ns: int | None = None
+        """When this node's present drain began, or the view in which this farmd first saw it."""
         self._counted_s = 0.0
         self._cost_s = 0.0
         """The processor time of the last count, with its recounts."""
@@ -342,7 +346,10 @@ class SocketCensus(Controller):
         """
         clock = asyncio.get_running_loop().time
         self._note_release(report)
-        is_drained = self._is_drained(report)
+        if not (is_drained := self._is_drained(report)):
+            self._drained_ns = None
+        elif self._drained_ns is None:
+            self._drained_ns = report.view_since_ns
         rest_s = self._counted_s + self._cost_s * (_DRAIN_REST if is_drained else _REST) - clock()
         with suppress(*self.tolerates):
             await asyncio.to_thread(self._old.poll, report)
@@ -414,7 +421,7 @@ class SocketCensus(Controller):
     async def _count_and_report(self, report: EngineReport) -> None:
         """Count the connections, report the number to the engine, and release the held buckets that are empty.
 
-        If a drain's deadline has passed, the connections that are left are reset first.
+        If a drain holds no bucket any more, the connections that are left are reset first.
         """
         census = await self.take(report)
         proxied = await self.count_proxied(report) if self.count_proxied else 0
@@ -443,8 +450,9 @@ class SocketCensus(Controller):
             await asyncio.to_thread(self._old.end_groups, groups)
 
     async def _end_overdue(self, report: EngineReport) -> None:
-        """Reset the connections that are left after a drain's deadline, and emit an event with their number.
+        """Reset the connections that a drain has left, and emit an event with their number.
 
+        A drain gives its buckets up at its deadline, and those of a database as soon as another node takes it.
         Does nothing if an earlier call has found none in the view of `report`.
         """
         if report.view is None or report.view.ballot == self._swept_in:
@@ -454,7 +462,9 @@ class SocketCensus(Controller):
         if not self._engine.goes_by_our_config(later):
             return
         if count := await asyncio.to_thread(self._old.end_overdue, connections, later, self._hash_key):
-            why = f"they were left at the end of its drain (drain_deadline_s = {self._config.drain_deadline_s:g})"
+            why, deadline_s = "they were left when its drain had moved their service", self._config.drain_deadline_s
+            if self._drained_ns is not None and (later.at_ns - self._drained_ns) / 1e9 >= deadline_s - _ADOPTION_S:
+                why = f"they were left at the end of its drain (drain_deadline_s = {deadline_s:g})"
             text = f"{self._config.me.name} has cut {counted(count, 'connection')}: {why}"
             self._emit(CONNECTIONS_CUT, text, {"count": count})
         elif self._old.is_drain_over(later):
