@@ -17,7 +17,7 @@ from farmd.model.operations import OperationPhase, OperationProgress, OperationR
 from farmd.operations import clock
 from farmd.operations.book import error_about
 from farmd.operations.clients import Clients
-from farmd.operations.progress import Progress, Steps, done, is_unreached, retry
+from farmd.operations.progress import INTERRUPTED, Progress, Steps, done, is_unreached, retry
 from farmd.operations.record import replay
 
 _BEGIN_S = 30.0
@@ -71,9 +71,21 @@ def steer(cluster: Clients, kind: str, command: str, changes: Mapping[str, Any] 
 def follow(cluster: Clients, name: str) -> Steps[None]:
     """Yield the steps of the operation with the ident or kind `name` until it ends, and raise its failure.
 
-    Ctrl-C cancels the operation, whose remaining steps are still yielded.
+    Ctrl-C cancels the operation, whose remaining steps are still yielded. If anybody has cancelled or aborted it, the
+    last step says so, and KeyboardInterrupt is raised.
     """
     follower = _Follower(cluster, name)
+    try:
+        yield from _follow_or_cancel(cluster, follower)
+    except KeyboardInterrupt:
+        if follower.has_ended and (record := follower.record) is not None:
+            text = f"the {record.what} was {'aborted' if record.request == 'abort' else 'cancelled'}"
+            yield Progress(INTERRUPTED, text, kind="remark")
+        raise
+
+
+def _follow_or_cancel(cluster: Clients, follower: _Follower) -> Steps[None]:
+    """Yield the steps that `follower` gets. At the first Ctrl-C, cancel its operation, and go on following."""
     try:
         yield from follower.follow()
     except KeyboardInterrupt:
@@ -93,7 +105,7 @@ class _Follower:
         self.name = name
         self.has_ended = False
         self._cluster = cluster
-        self._record: OperationRecord | None = None
+        self.record: OperationRecord | None = None
         self._seen = 0
 
     def follow(self) -> Steps[None]:
@@ -102,9 +114,9 @@ class _Follower:
         while True:
             data, is_from_leader = self._fetch()
             record = from_json(OperationRecord, data["record"])
-            if self._record is None or self._record.run != record.run:
+            if self.record is None or self.record.run != record.run:
                 self._seen = 0
-            self.name, self._record = record.ident, record
+            self.name, self.record = record.ident, record
             for step in data["steps"]:
                 self._seen += 1
                 self.has_ended = bool(step["outcome"])
@@ -124,18 +136,18 @@ class _Follower:
 
     def _fetch(self) -> tuple[OperationProgress, bool]:
         """Fetch the record and the new steps from the leader, or else the record alone. Say which of the two it is."""
-        run = self._record.run if self._record else 0
+        run = self.record.run if self.record else 0
         try:
             answer = retry(
                 lambda: self._cluster.client().operation(self.name, run, self._seen),
-                _RESTART_S if self._record else 0,
+                _RESTART_S if self.record else 0,
                 is_unreached,
                 _AGAIN_S,
             )
         except NotFound:
-            if self._record is None or self._record.kind != "upgrade":
+            if self.record is None or self.record.kind != "upgrade":
                 raise
-            return downgraded_progress(self._cluster.on(self._record.leader).client(), self._record, self._seen), False
+            return downgraded_progress(self._cluster.on(self.record.leader).client(), self.record, self._seen), False
         record = answer.data["record"]
         if record["leader"] == answer.node:
             return answer.data, True

@@ -293,3 +293,18 @@ def test_an_abort_from_another_node_ends_well_when_the_operation_is_undone(nodes
     log(a, Progress("interrupted", "it was aborted", outcome="error", kind="remark"))
     steps = list(follower.steer(Clients(a.folder), "restart", "abort"))
     assert (steps[-1].text, a.record.request) == ("the restart of web is aborted", "abort")
+
+
+@pytest.mark.parametrize("has_log", [True, False])
+@pytest.mark.parametrize(("verb", "outcome"), [("abort", "aborted"), ("cancel", "cancelled")])
+def test_a_follower_says_why_it_ends_when_another_node_interrupts_the_operation(nodes, call, verb, outcome, has_log):
+    a, b, _ = nodes
+    call(a.ask("POST", "/v1/operations", RESTART))
+    call(b.ask("POST", f"/v1/operations/restart/{verb}", {}))
+    call(a.save(phase=OperationPhase.FAILED))
+    log(a, Progress("interrupted", f"it was {outcome}", outcome="error", kind="remark"))
+    a.is_up = has_log
+    steps = follower.steer(Clients(a.folder), "restart", "attach")
+    assert next(steps).line == f"farmctl: the restart of web was {outcome}"
+    with pytest.raises(KeyboardInterrupt):
+        next(steps)
