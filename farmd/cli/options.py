@@ -143,7 +143,7 @@ def require_consent(question: str, *, default: bool = False) -> None:
         if sys.stdin.isatty():
             raise
         print_note("")
-        raise CONSENT_NEEDED.error() from None
+        raise CONSENT_NEEDED.error(question=question) from None
     if not agreed:
         raise typer.Abort
 

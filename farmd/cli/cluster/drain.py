@@ -76,7 +76,7 @@ def undrain(
     """
     node = _node_or_local(session, name)
     if alone and session.follow(warn_of_old_replicas(session.client(), node)) and not yes and sys.stdin.isatty():
-        require_consent("Go on?")
+        require_consent(f"Have {node} serve alone all the same?")
     session.follow(undrain_node(session, node, alone=alone))
 
 

@@ -19,7 +19,7 @@ INSTALLATION_NEEDS_ROOT = KEYS_NEED_ROOT.variant(
 CONSENT_NEEDED = refusal(
     "consent-needed",
     "this command",
-    "it needs your consent, but there is no terminal to ask on",
+    'it needs your consent, but there is no terminal to ask on: "{question}"',
     "Run it again with --yes to agree",
     raises=BadRequest,
 )

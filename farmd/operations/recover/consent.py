@@ -11,6 +11,8 @@ from farmd.findings.catalogue.recovery import LOSS_NOT_ACCEPTED, OFF_NOT_CONFIRM
 from farmd.findings.catalogue.usage import CONSENT_NEEDED
 from farmd.operations.recover.plan import DataLoss, RecoveryAction, RecoveryPlan
 
+_LAST_QUESTION = "Carry the plan out?"
+
 
 @dataclass(slots=True)
 class RecoveryConsent:
@@ -47,12 +49,12 @@ class RecoveryConsent:
                 self.agree(f"Have you made sure that {listed(nodes)} {'are' if nodes[1:] else 'is'} switched off?")
             for name in modules:
                 self.agree(f"Do you accept that loss for {name}?")
-            self.agree("Carry the plan out?")
+            self.agree(_LAST_QUESTION)
         elif nodes:
             raise OFF_NOT_CONFIRMED.error(nodes=nodes, options=options)
         elif modules:
             raise LOSS_NOT_ACCEPTED.error(modules=modules, options=options)
         elif not self.yes:
-            raise CONSENT_NEEDED.error()
+            raise CONSENT_NEEDED.error(question=_LAST_QUESTION)
         self.off.update(nodes)
         self._agreed.update(plan.actions, plan.losses)

@@ -294,6 +294,8 @@ def test_a_question_without_a_terminal_names_the_way(monkeypatch: pytest.MonkeyP
     require_consent("Add this module?")
     with raises_kind(CONSENT_NEEDED):
         require_consent("Add this module?")
+    with pytest.raises(FarmError, match="db goes back to the newest backup"):
+        require_consent("db goes back to the newest backup. Now?")
     monkeypatch.setattr(sys, "stdin", io.StringIO("n\n"))
     with pytest.raises(typer.Abort):
         require_consent("Add this module?")
