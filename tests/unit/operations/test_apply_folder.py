@@ -17,7 +17,7 @@ from farmd.findings.catalogue import cluster_folder as refusals
 from farmd.findings.catalogue.operations import MODULE_DID_NOT_START, PEER_MAY_BE_NEWER
 from farmd.findings.catalogue.proxy import PROXY_PORT_TAKEN, PROXY_TARGET_INVALID, PROXY_TARGET_SILENT
 from farmd.model.module_options import ReadyOptions
-from farmd.operations import apply_folder, follower
+from farmd.operations import apply_folder, follower, module_change
 from farmd.operations.cluster_folder import InForce, export, stage_folder
 from farmd.operations.folder_review import FolderRequest
 from farmd.operations.progress import run
@@ -57,7 +57,7 @@ class Farmd:
     def __init__(self, top):
         self.folder, self.farm_toml = top / "cluster", top / "etc/farm.toml"
         self.number, self.log, self.questions = 1, [], []
-        self.failing, self.waiting, self.replicas = set(), set(), []
+        self.failing, self.waiting, self.unwell, self.replicas = set(), set(), set(), []
         members = [f'[[member]]\nname = "node{n + 1}"\nnumber = {n}\naddresses = ["192.0.2.{n + 1}"]\n' for n in (0, 1)]
         text = f'[farm]\nname = "web"\n{"".join(members)}[node]\nname = "node1"\nstate_dir = "{top}/state"\n'
         files = {"farm.toml": text, "farm.key": KeyRing.new().render(), "ca.pem": "", "modules/site/module.toml": SITE}
@@ -119,6 +119,8 @@ class Farmd:
         well = {"readiness": "Ready", "waits_for": "", "checks": [], "services": [], "serving": True, "wanted": True}
         if name in self.waiting:
             well |= {"readiness": "NotReady", "serving": False, "waits_for": "its unit is missing"}
+        if name in self.unwell:
+            well |= {"readiness": "NotReady", "checks": [{"state": "down", "text": "port 8000 refuses connections"}]}
         return answer(name=name, mode=mode, state=state, trouble=trouble, **well)
 
     def mirrors(self):
@@ -271,6 +273,17 @@ def test_a_script_for_module_roll_gets_no_warning(farmd):
     steps = farmd.apply({"modules/site/module.toml": SITE, "modules/site/bin/update": SCRIPT})
 
     assert (farmd.log, [step.text for step in steps if step.kind == "warning"]) == (["site"], [])
+
+
+def test_a_changed_module_whose_check_fails_gets_a_warning_and_an_untouched_one_does_not(farmd, monkeypatch):
+    monkeypatch.setattr(module_change, "_RETURN_S", 0)
+    farmd.unwell |= {"app", "site"}
+
+    steps = farmd.apply({"modules/app/module.toml": APP})
+
+    warnings = [(step.values["module"], step.text) for step in steps if step.kind == "warning"]
+    assert warnings == [("app", "app is UP (NotReady): port 8000 refuses connections")]
+    assert (farmd.log, steps[-1].outcome) == (["app site"], "done")
 
 
 @pytest.mark.root
