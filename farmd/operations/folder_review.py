@@ -6,15 +6,15 @@ from __future__ import annotations
 import tempfile
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
 from farmd.base.envelope import envelope
-from farmd.base.errors import FarmError, Refused
+from farmd.base.errors import FarmError
 from farmd.base.phrases import listed
 from farmd.config.module.values import PairConfig
 from farmd.findings.catalogue.cluster_folder import FIRST_DIRECTORY_MISSING, FIRST_PRIMARY_LOSES_DATA, FOLDER_NOT_UNDONE
-from farmd.findings.catalogue.module_commands import MIRROR_PORT_CLOSED
 from farmd.findings.catalogue.restoring import NOTHING_TO_RESTORE, RESTORE_NOT_CONFIRMABLE
 from farmd.model.answers import PlanData
 from farmd.model.module_options import ReadyOptions
@@ -23,7 +23,7 @@ from farmd.operations.apply_folder import FolderOrder, despite_restarts
 from farmd.operations.change import patient_client
 from farmd.operations.clients import Clients
 from farmd.operations.cluster_folder import InForce, StagedFolder, changed_modules, stage_folder
-from farmd.operations.operator import Operator
+from farmd.operations.operator import Operator, plan_with_open_port
 from farmd.operations.progress import Progress, Steps, warnings_of
 from farmd.operations.restore import rebuild
 from farmd.operations.restore.module import RestoreOrder
@@ -161,14 +161,9 @@ class FolderRequest:
         return self._with_open_ports(lambda: self.cluster.on(node).client().plan_module(template, wanted).data)
 
     def _with_open_ports(self, call: Callable[[], T]) -> T:
-        """Return the result of `call`. If a mirror's port is closed, offer to open it, and call again."""
-        try:
-            return despite_restarts(call)
-        except Refused as error:
-            if self.is_dry_run or not MIRROR_PORT_CLOSED.matches(error):
-                raise
-            self.operator.offer_mirror_port(error.values["nodes"], error.values["mirror_port"])
-        return call()
+        """Return the result of `call`. Except in a dry run, offer to open a mirror's closed port, and call again."""
+        patient_call = partial(despite_restarts, call)
+        return patient_call() if self.is_dry_run else plan_with_open_port(self.operator, patient_call)
 
     def _examine_mirror(self, name: str, pair: PairConfig) -> str:
         """Return a note on what starting the new mirror `name` does to both nodes.

@@ -13,7 +13,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TypeVar
 
-from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, PeerError, TimedOut
+from farmd.base.errors import FarmError, NotFound
 from farmd.base.phrases import listed
 from farmd.base.terminal import printable
 from farmd.client import Client
@@ -30,7 +30,7 @@ from farmd.model.cluster.nodes import MemberState, Role
 from farmd.model.patching import DRAIN_OWNER, PatchJobData, PatchOrder, PatchState
 from farmd.model.rolling import START_S
 from farmd.operations.drain import AWAY, drain_node
-from farmd.operations.progress import Progress, Steps, done, retry, wait
+from farmd.operations.progress import UNREACHED, Progress, Steps, done, is_unreached, retry, wait
 from farmd.operations.roll_leases import NodeGone
 from farmd.operations.rolling import Roll, RollPace
 from farmd.operations.runner import OperationKind, Run
@@ -41,7 +41,6 @@ _POLL_S = 0.5
 _ANSWER_S = 15.0
 _SETTLE_S = 10.0
 """A fault of a moment does not refuse a patch."""
-_UNREACHED = (DaemonUnreachable, PeerError, TimedOut)
 _DRAINED = (MemberState.DRAINING, MemberState.DRAINED)
 
 
@@ -296,7 +295,7 @@ class _Patch:
             self._run.save()
             later = ". The patch goes on by itself: see `farmctl patch --attach`" if node == self._me else ""
             yield Progress("reboot", f"{node}: reboots{later}", node, within_s=self._within_s)
-            with suppress(*_UNREACHED):  # The shutdown may cut the answer off.
+            with suppress(*UNREACHED):  # The shutdown may cut the answer off.
                 client.begin_patch_job(secrets.token_hex(8), reboot=True)
 
         def why_not_back() -> str:
@@ -377,7 +376,7 @@ class _Patch:
 
     def _retry(self, call: Callable[[], T]) -> T:
         """Return the result of `call`, retrying while farmd is unreachable: the patch's command may restart farmd."""
-        return retry(call, self._within_s, lambda error: isinstance(error, _UNREACHED), _POLL_S)
+        return retry(call, self._within_s, is_unreached, _POLL_S)
 
 
 def _refusal(node: str, reason: Finding) -> FarmError:

@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
-from farmd.base.errors import FarmError, PeerError
+from farmd.base.errors import FarmError
 from farmd.client import Answer, Client
 from farmd.diagnosis import nodes_to_ask
 from farmd.findings.catalogue.rolling import ROLL_LAPSED
@@ -18,7 +18,7 @@ from farmd.model.cluster.nodes import MemberState, Role
 from farmd.model.rolling import ROLL_RENEW_S, RollData
 from farmd.operations import clock
 from farmd.operations.clients import Clients
-from farmd.operations.progress import is_restarting, retry
+from farmd.operations.progress import is_unreached, retry
 
 T = TypeVar("T")
 
@@ -111,9 +111,7 @@ class RollLeases:
                     return result.result()
 
         try:
-            return retry(
-                attempt, _RESTART_S, lambda error: is_restarting(error) or isinstance(error, PeerError), _AGAIN_S
-            )
+            return retry(attempt, _RESTART_S, is_unreached, _AGAIN_S)
         except FarmError as error:
             if ROLL_LAPSED.matches(error) and node != self.me and self.me in self.held:
                 self.state(self.me)  # If this lease has lapsed, too, the operation itself has stood still.
