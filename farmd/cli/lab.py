@@ -17,7 +17,7 @@ from farmd.cli.session import Session, verb
 from farmd.config.farm.values import TIMINGS, AttachMode, Delivery, Profile
 from farmd.findings.catalogue.usage import BAD_TIMING, LAB_PACKAGE_MISSING
 from farmd.lab.lab import Lab, LabStatus
-from farmd.lab.plan import DEFAULT_DEBIAN, LabPlan, NetworkManager, Routing
+from farmd.lab.plan import COMPOSE_DEBIAN, DEFAULT_DEBIAN, LabPlan, NetworkManager, Routing
 from farmd.model.cluster.nodes import Power
 
 NameOption = Annotated[str, typer.Option("--name", help="Which lab: 1 to 8 lower-case letters and digits")]
@@ -39,6 +39,10 @@ PackageOption = Annotated[
 DebianOption = Annotated[
     list[int] | None,
     typer.Option("--debian", metavar="12|13", help="With --servers: their release, 12 by default; repeat it to mix"),
+]
+ContainersOption = Annotated[
+    str,
+    typer.Option("--containers", metavar="docker|podman", help="With --servers: Debian 13 with it, and with Compose"),
 ]
 ManagerOption = Annotated[
     list[NetworkManager] | None,
@@ -73,6 +77,7 @@ def up(
     package: PackageOption = None,
     debian: DebianOption = None,
     network_manager: ManagerOption = None,
+    containers: ContainersOption = "",
     clients: Annotated[int, typer.Option("--clients", help="How many client hosts")] = 2,
     networks: Annotated[int, typer.Option("--networks", help="2 adds a second heartbeat network")] = 1,
     witness: Annotated[bool, typer.Option("--witness", help="Add a witness")] = False,
@@ -110,7 +115,8 @@ def up(
         nodes=nodes if servers is None else servers,
         servers=servers is not None,
         packages=tuple(package_name for package_name in package or () if not package_name.endswith(".deb")),
-        debian=tuple(debian or [DEFAULT_DEBIAN]),
+        debian=tuple(debian or [COMPOSE_DEBIAN if containers else DEFAULT_DEBIAN]),
+        containers=containers,
         network_managers=tuple(network_manager or ()),
         clients=clients,
         networks=networks,

@@ -34,7 +34,7 @@ from farmd.findings.catalogue.lab import (
     NO_SUCH_LAB,
 )
 from farmd.host.net import ethtool
-from farmd.lab import edge, isolation, netns, network_managers, pool, render, router
+from farmd.lab import container_engines, edge, isolation, netns, network_managers, pool, render, router
 from farmd.lab.mirrors import forget_mirrors
 from farmd.lab.netns import Process, ProcessRole
 from farmd.lab.plan import PIN_DIR, POOL_PORT, POOL_TLS_PORT, VIP, Host, HostKind, LabPlan, NetworkManager, Routing
@@ -364,9 +364,13 @@ class Lab:
             copies = []
             for host in self.plan.members:
                 network = network_managers.setup(self.plan.network_manager_of(host), host)
-                image = serverdisk.disk(self.plan.packages + network.packages, progress, self.plan.debian_of(host))
+                engine = container_engines.SETUPS[self.plan.containers]
+                packages = self.plan.packages + network.packages + engine.packages
+                image = serverdisk.disk(packages, progress, self.plan.debian_of(host))
                 site, stream = render.nginx_site(host, "/var/www/stream.txt"), _stream(host)
-                files = {"etc/nginx/conf.d/farm.conf": site, "var/www/stream.txt": stream} | network.files
+                files = (
+                    {"etc/nginx/conf.d/farm.conf": site, "var/www/stream.txt": stream} | network.files | engine.files
+                )
                 copies.append(pool.submit(self.server(host.name).prepare, image, files, network.units))
         for copy in copies:
             copy.result()

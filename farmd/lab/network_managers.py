@@ -28,7 +28,7 @@ _UDEV_FILES = {
 
 
 @dataclass(frozen=True, slots=True)
-class NetworkSetup:
+class ServerSetup:
     """What a server needs beside the usual: Debian's packages, units to enable, files by their path."""
 
     packages: tuple[str, ...] = ()
@@ -36,20 +36,20 @@ class NetworkSetup:
     files: dict[str, str] = field(default_factory=dict)
 
 
-def setup(manager: NetworkManager | None, host: Host) -> NetworkSetup:
+def setup(manager: NetworkManager | None, host: Host) -> ServerSetup:
     """Return the packages, units and files with which `manager` sets up the network of `host`; none for None."""
     match manager:
         case None:
-            return NetworkSetup()
+            return ServerSetup()
         case NetworkManager.NETWORKD:
-            return NetworkSetup((), UDEV_UNITS + NETWORKD_UNITS, _UDEV_FILES | networkd_files(host))
+            return ServerSetup((), UDEV_UNITS + NETWORKD_UNITS, _UDEV_FILES | networkd_files(host))
         case NetworkManager.NETWORK_MANAGER:
             folder = "etc/NetworkManager/system-connections"
             files = {f"{folder}/{link.device}.nmconnection": _keyfile(link) for link in host.links}
-            return NetworkSetup(("network-manager",), UDEV_UNITS, _UDEV_FILES | files)
+            return ServerSetup(("network-manager",), UDEV_UNITS, _UDEV_FILES | files)
         case NetworkManager.IFUPDOWN:
             files = {f"etc/network/interfaces.d/{link.device}": _stanzas(link) for link in host.links}
-            return NetworkSetup(("ifupdown", "isc-dhcp-client"), UDEV_UNITS, _UDEV_FILES | files)
+            return ServerSetup(("ifupdown", "isc-dhcp-client"), UDEV_UNITS, _UDEV_FILES | files)
 
 
 def networkd_files(host: Host) -> dict[str, str]:

@@ -12,8 +12,10 @@ from pathlib import Path
 
 from farmd.base.places import LABS_DIR
 from farmd.config.farm.values import AttachMode, Delivery, Profile
+from farmd.config.stacks import ENGINES
 from farmd.findings.catalogue.lab import (
     LAB_CLIENT_COUNT,
+    LAB_CONTAINERS_UNFIT,
     LAB_DELIVERY_NOT_ROUTED,
     LAB_EDGE_NOT_ALONE,
     LAB_FLOOD_ON_STRICT_SWITCH,
@@ -59,6 +61,8 @@ PIN_DIR = Path("/sys/fs/bpf/farmd-lab")
 
 SUITES = {12: "bookworm", 13: "trixie"}
 """The releases of Debian that a server may have."""
+COMPOSE_DEBIAN = 13
+"""The first release that has Docker Compose 2."""
 DEFAULT_DEBIAN = 12
 
 MAX_LAB_NODES = 32
@@ -155,6 +159,7 @@ class LabPlan:
     floods no unknown unicast, and drops every frame that a host sends under a MAC that is not its own. `pool`: nodes
     that are no whole servers also run the application of `farmd.lab.pool`. `balance`: shares follow load; False
     leaves the key out of farm.toml, as a node of release f4aa1ade needs it. `edge`: see `farmd.lab.edge`.
+    `containers`: "docker" or "podman", with Compose, on servers with Debian 13.
     """
 
     name: str = "lab"
@@ -180,6 +185,7 @@ class LabPlan:
     pool: bool = False
     balance: bool = True
     edge: bool = False
+    containers: str = ""
 
     def __post_init__(self) -> None:
         """Raise FarmError if the plan's name, sizes or combination of options is invalid."""
@@ -196,6 +202,8 @@ class LabPlan:
         if not self.debian or not set(self.debian) <= set(SUITES):
             known = " or ".join(map(str, SUITES))
             raise LAB_UNKNOWN_DEBIAN.error(lab=self.name, debian=self.debian, known=known)
+        if self.containers and not (self.containers in ENGINES and self.servers and min(self.debian) >= COMPOSE_DEBIAN):
+            raise LAB_CONTAINERS_UNFIT.error(lab=self.name)
         if self.is_routed and self.delivery is not Delivery.EXTERNAL:
             raise LAB_DELIVERY_NOT_ROUTED.error(lab=self.name, delivery=self.delivery)
         if self.is_routed and self.network_managers:

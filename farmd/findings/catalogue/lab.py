@@ -32,6 +32,9 @@ LAB_CLIENT_COUNT = LAB_PLAN_INVALID.variant(
 LAB_UNKNOWN_DEBIAN = LAB_PLAN_INVALID.variant(
     text="there are no servers with Debian {debian:,}", remedy="Ask for Debian {known}"
 )
+LAB_CONTAINERS_UNFIT = LAB_PLAN_INVALID.variant(
+    text="containers need whole servers with Debian 13", remedy="Ask for --servers, and for the engine docker or podman"
+)
 LAB_DELIVERY_NOT_ROUTED = LAB_PLAN_INVALID.variant(
     text="delivery {delivery} does not cross routers", remedy="Ask for delivery external"
 )
