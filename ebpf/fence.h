@@ -7,7 +7,8 @@
 // server. So the new one, which saw every segment, remembers the old one's connections, and wakes their clients.
 //
 // An application also answers at its server's own address, and opens connections itself. These packets are known by
-// their socket's control group, and leave only while the lease runs.
+// their socket's control group, and leave only while the lease runs. A container's have lost their socket, and are known
+// by the bridge through which they came.
 //
 // Clients on the server itself reach the VIP through lo, where no XDP filter is. There the fence drops the questions
 // and not the answers: only a question's socket tells a client from a check, which must reach the application always.
@@ -16,6 +17,8 @@
 
 #include "table.h"
 #include "lease.h"
+
+#define FENCED_INTERFACE (1ULL << 63) // marks an interface's index among the ids of the fenced control groups
 
 enum fence_constant {
 	CONNECTIONS_MASK = FARM_CONNECTIONS - 1,
@@ -188,7 +191,8 @@ static __always_inline int fence_stops(struct __sk_buff *skb, const struct farm_
 	__be16 type;
 	void *at;
 
-	if (!is_local && farm_fenced.cgroups[0] && lease_over() && is_of_fenced_application(skb, 0))
+	if (!is_local && farm_fenced.cgroups[0] && lease_over() &&
+	    (is_of_fenced_application(skb, 0) || farm_is_fenced_cgroup(FENCED_INTERFACE | skb->ingress_ifindex)))
 		return 1;
 	if (!t->fenced || (is_local && !farm_fenced.daemon))
 		return 0;

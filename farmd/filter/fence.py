@@ -30,6 +30,8 @@ _OPEN = 44
 """The offset of `is_open` in a struct farm_connection."""
 LOOPBACK = 1
 """The index of lo in every network namespace."""
+_INTERFACE = 1 << 63
+"""Marks an interface's index among the ids of control groups: FENCED_INTERFACE in `ebpf/fence.h`."""
 _MARK = "fenced-"
 """Dangling symbolic links among the pins name the interfaces that have the fence and no filter."""
 TIE = f"{_MARK}0"
@@ -54,6 +56,8 @@ class LocalPrograms:
     """By group, the control group of the scripts that check its application."""
     starting: frozenset[int] = frozenset()
     """Groups whose application cannot have buckets yet. Clients on this server reach it under the lease alone."""
+    interfaces: frozenset[int] = frozenset()
+    """By index. What comes in through these is not passed on without a lease: it has no socket on this server."""
 
 
 def attach_fence(program: Program, ifindex: int, pin_dir: Path) -> None:
@@ -174,7 +178,8 @@ def interfaces_missing_fence(pin_dir: Path) -> dict[int, str]:
 def write_local_programs(table: Map, programs: LocalPrograms) -> None:
     """Write the control groups in `programs` into the fence's map `table`, replacing what it held."""
     fenced = ffi.new("struct farm_fenced *", {"daemon": programs.daemon})
-    fenced.cgroups = sorted(programs.applications)[: len(fenced.cgroups)]
+    interfaces = (_INTERFACE | index for index in programs.interfaces)
+    fenced.cgroups = sorted([*programs.applications, *interfaces])[: len(fenced.cgroups)]
     for group, cgroup in programs.checks.items():
         fenced.checks[group] = cgroup
     for group in programs.starting:
