@@ -499,7 +499,12 @@ async def begin_reload(units: Sequence[str]) -> bool:
 
 
 async def kill(unit: str) -> None:
-    """Kill all processes of `unit` with SIGKILL, ignoring a refusal. A unit with an init script is also stopped."""
+    """Kill all processes of `unit` with SIGKILL, ignoring a refusal. A unit with an init script is also stopped.
+
+    A unit's `ExecStopPost=` is spared: it ends what runs elsewhere, such as an engine's containers.
+    """
+    if (await _systemctl("show", "--property=SubState", "--value", "--", unit, checked=False)).strip() == "stop-post":
+        return
     await _systemctl("kill", "--signal=SIGKILL", "--", unit, checked=False)
     if init_script(unit):  # It would stay active, and the next start would do nothing.
         await _systemctl("stop", "--no-block", "--", unit, checked=False)

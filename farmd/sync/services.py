@@ -29,7 +29,7 @@ _SETTINGS = Path("/etc")
 """A service that names a file there has its settings in it, and not its code."""
 _PROPERTIES = (
     *("Id", "Type", "Transient", "ActiveState", "UnitFileState"),
-    *("MainPID", "ControlGroup", "WorkingDirectory", "ExecStart"),
+    *("MainPID", "ControlGroup", "WorkingDirectory", "ExecStart", "ExecStop"),
 )
 _PATH = re.compile(r"(?<![\w./])/[^\s\0'\";:]+")
 _STAYS_S = 1.0
@@ -75,10 +75,13 @@ def running_from(top: Path, folders: Sequence[Path]) -> list[LoadedService]:
 def _should_run(service: dict[str, str]) -> bool:
     """Return whether the systemd `service` runs permanently, or would if its code worked.
 
-    A one-off job does not count, and is left to finish: it may be this deployment's.
+    A one-off job does not count, and is left to finish: it may be this deployment's. One that has ended and has a
+    command to stop it is no job: it has started something elsewhere, as `docker compose up -d` does.
     """
-    if service["Type"] == "oneshot" or service["Transient"] == "yes":
+    if service["Transient"] == "yes":
         return False
+    if service["Type"] == "oneshot":
+        return service["ActiveState"] == "active" and bool(service["ExecStop"])
     if service["ActiveState"] == "failed":
         return service["UnitFileState"] == "enabled"
     return service["ActiveState"] in ("active", "activating", "reloading")
