@@ -13,7 +13,7 @@ import os
 import re
 import socket
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, Generic, TypeVar
 from urllib.parse import quote, urlencode, urlsplit
@@ -57,6 +57,7 @@ if TYPE_CHECKING:
         SupportFileData,
         TrafficHistoryData,
     )
+    from farmd.model.containers import ContainerNeeds, LackingData
     from farmd.model.explanation import Explanation
     from farmd.model.journal import JournalData
     from farmd.model.mirror_change import MirrorChangeData, MirrorChangePlan
@@ -72,6 +73,7 @@ if TYPE_CHECKING:
 DEFAULT_TIMEOUT_S = 5.0
 _SEND_S = 60.0
 """Extra time for `test_story`, because farmd waits for mail servers and webhooks."""
+_ENGINE_S = 30.0
 _UNIT_RESTART_S = 24 * 3600.0
 """Extra time for `restart_unit`, which only the unit's own limits bound."""
 _UPLOAD_S = 120.0
@@ -641,6 +643,10 @@ class Client:
         """
         body = {"directories": "\n".join(directories), "with": other, "mirror_port": mirror_port}
         return self._call("POST", "/v1/mirror-plan", "MirrorPlan", body)
+
+    def container_needs(self, needs: ContainerNeeds) -> Answer[LackingData]:
+        """Return which of `needs` the node does not meet."""
+        return self._call("POST", "/v1/container-needs", "ContainerNeeds", asdict(needs), extra_s=_ENGINE_S)
 
     def plan_mirror_change(self, name: str, wanted: MirrorOptions) -> Answer[MirrorChangePlan]:
         """Return a module's `module.toml` after a change of its mirror; "" if it stays. Ask the module's primary."""

@@ -30,7 +30,7 @@ def module_changes(app: AppConfig, modules: Mapping[str, str], busy_ports: Colle
     application gets none of the `busy_ports`. Raises Refused if a module that was not made for `app` has its name.
     """
     jobs_name, jobs_text = layout.jobs_module(app.name), jobs_module_text(app)
-    fresh = {app.name: _main_module_text(app, _port_of(app.name, modules, busy_ports))}
+    fresh = {app.name: _main_module_text(app, free_site_port(app.name, modules, busy_ports))}
     if jobs_text or application_of(modules.get(jobs_name, "")) == app.name:
         fresh[jobs_name] = jobs_text and _HEAD + jobs_text
     changes = {}
@@ -75,7 +75,7 @@ def module_values(module_text: str) -> dict[str, Any]:
     return {}
 
 
-def _port_of(name: str, modules: Mapping[str, str], busy_ports: Collection[int]) -> int:
+def free_site_port(name: str, modules: Mapping[str, str], busy_ports: Collection[int]) -> int:
     """Return the port that the application `name` has among `modules`, or else the first that is free with the next."""
     taken = set(busy_ports)
     for module, text in modules.items():

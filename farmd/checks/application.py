@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 import os
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from farmd.apps import layout
@@ -20,8 +20,9 @@ _PAGE = re.compile(rb"([a-z0-9.-]{1,253})(/[!-~]{0,1000})\n?")
 class PreparedCheck(ModuleProbe):
     """Passes when this node has all that the application needs to start."""
 
-    def __init__(self, name: str) -> None:
-        self._name = name
+    def __init__(self, needs: Mapping[Path, str]) -> None:
+        """Set up the check. `needs` has the files that must exist, each with what it stands for."""
+        self._needs = needs
         self._lack = ""
 
     async def poll(self) -> str:
@@ -42,12 +43,16 @@ class PreparedCheck(ModuleProbe):
 
     def _find_lack(self) -> str:
         """Return the first thing that this node lacks, or ""."""
-        needs = {
-            layout.template_file(self._name): "its units",
-            layout.secrets_file(self._name): "its secrets",
-            layout.prepared_mark(self._name): "a release for which `prepare` has succeeded",
-        }
-        return next((need for path, need in needs.items() if not os.path.exists(path)), "")
+        return next((need for path, need in self._needs.items() if not os.path.exists(path)), "")
+
+
+def application_needs(name: str) -> dict[Path, str]:
+    """Return the needs of the application `name`, for a `PreparedCheck`."""
+    return {
+        layout.template_file(name): "its units",
+        layout.secrets_file(name): "its secrets",
+        layout.prepared_mark(name): "a release for which `prepare` has succeeded",
+    }
 
 
 class NamedPageCheck(ModuleProbe):

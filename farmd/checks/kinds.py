@@ -11,7 +11,7 @@ from ipaddress import ip_address
 from farmd.apps import layout
 from farmd.base.privacy import with_private_query
 from farmd.checks.address import AddressCheck
-from farmd.checks.application import NamedPageCheck, PreparedCheck
+from farmd.checks.application import NamedPageCheck, PreparedCheck, application_needs
 from farmd.checks.dns import DnsCheck
 from farmd.checks.http import HttpCheck
 from farmd.checks.interface import InterfaceCheck
@@ -24,6 +24,7 @@ from farmd.checks.process import ProcessCheck
 from farmd.checks.redis import RedisCheck
 from farmd.checks.script import CommandCheck, ScriptCheck
 from farmd.checks.service import ServiceCheck
+from farmd.checks.stack import ContainersCheck, stack_needs
 from farmd.checks.tcp import DatabaseProbe, TcpCheck, TlsCheck
 from farmd.config.farm.values import THIS_NODE
 from farmd.config.module.proxying import LOOPBACK_HOSTS
@@ -108,5 +109,7 @@ _MAKERS: dict[CheckKind, Callable[[ModuleCheck, CheckContext], ModuleProbe]] = {
     CheckKind.MODULE: lambda check, around: ModuleStateCheck(check.target, around.module_state),
     CheckKind.DNS: _dns,
     CheckKind.COMMAND: CommandCheck,
-    CheckKind.APPLICATION: lambda check, _: PreparedCheck(check.target),
+    CheckKind.APPLICATION: lambda check, _: PreparedCheck(application_needs(check.target)),
+    CheckKind.RELEASE: lambda check, _: PreparedCheck(stack_needs(check.target)),
+    CheckKind.CONTAINERS: lambda check, _: ContainersCheck(check.target),
 }

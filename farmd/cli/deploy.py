@@ -39,7 +39,12 @@ def deploy(
         Path | None, typer.Argument(metavar="DIR", help="The new files, or - for a tar or zip archive on stdin")
     ] = None,
     to: Annotated[
-        str | None, typer.Option("--to", metavar="PATH", help="What DIR replaces: a shared path, or a directory in one")
+        str | None,
+        typer.Option("--to", metavar="PATH", help="What DIR replaces: a shared path, a directory in one, or a stack"),
+    ] = None,
+    image: Annotated[
+        list[str] | None,
+        typer.Option("--image", metavar="SERVICE=IMAGE", help="In place of DIR: a new image for a stack; repeatable"),
     ] = None,
     owner: Annotated[
         str, typer.Option("--owner", metavar="USER[:GROUP]", help="Give the files to this user", show_default=False)
@@ -91,36 +96,46 @@ def deploy(
     """Deploy an application, or publish a directory, node by node. Go back if a check fails.
 
     A DIR with a farm-app.toml is an application, unless --to is given. farmd makes its user, its units and its place
-    behind the proxy on all nodes. See `farmctl help application`.
+    behind the proxy on all nodes. See `farmctl help application`. A DIR with a Compose file updates the modules that
+    `farmctl module add compose` has made of it. See `farmctl help containers`.
 
     Each node gives its clients to the others, switches, restarts the services that run from the directory, and gets
     its clients back when its checks pass. After a failure or Ctrl-C all nodes have the old files again. If farmctl is
     killed or its connection drops, the deployment goes on.
     """
-    if (attach or resume or abort) == (directory is not None):
+    if sum(map(bool, (attach or resume or abort, directory is not None, image))) != 1 or (image and dry_run):
         raise DEPLOY_USAGE.error()
     remote = None
     if url := url or os.environ.get("FARMCTL_URL"):
         from farmd.cli.remote_deploy import remote_client
 
-        local_options = {"--to": to, "--accept": accept, "--dry-run": dry_run, "--force": force, "--vip": vip}
+        local_options = {
+            "--to": to and not image,
+            "--accept": accept,
+            "--dry-run": dry_run,
+            "--force": force,
+            "--vip": vip,
+        }
         local_options |= {"--within": within != DRAIN_S, "--attach": attach, "--resume": resume, "--abort": abort}
         for option in filter(local_options.get, local_options):
             raise APPLICATION_OPTION_UNFIT.error(option=option, cause="it works only on a node, and not with a URL")
         remote = remote_client(url, token_file, ca_file)
-    if directory is None:
+    if directory is None and not image:
         steered(session, _latest_kind(session), attach, resume, abort)
         return
+    from farmd.cli import stack
+
     target = os.path.abspath(to) if to else None
     if is_unpacked := str(directory) == "-":
-        if target:  # A mistake shows before the upload.
+        if target and not stack.is_for_stack(session, "-", to):  # A mistake shows before the upload.
             find_target(session, "-", target)
         source = _unpack_stdin()
     else:
-        source = _real_folder(directory)
+        source = _real_folder(directory) if directory else ""
     is_application = remote is not None or (target is None and os.path.lexists(Path(source, APP_FILE)))
+    is_stack = bool(image) or (not is_application and stack.is_for_stack(session, source, to))
     if check_timeout is None:
-        check_timeout = APP_CHECK_S if is_application else CHECK_S
+        check_timeout = APP_CHECK_S if is_application or is_stack else CHECK_S
     order = ReleaseOrder(
         source=source,
         owner=owner,
@@ -133,6 +148,12 @@ def deploy(
         canary_seconds=canary_time,
         is_unpacked=is_unpacked,
     )
+    if image:
+        stack.deploy_images(session, order, to or "", image, remote)
+        return
+    if is_stack:
+        stack.deploy_stack(session, order, to or "", dry_run=dry_run, yes=yes)
+        return
     if is_application:
         from farmd.cli.application import deploy_application
 
@@ -153,9 +174,9 @@ def deploy(
 
 
 def _latest_kind(session: Session) -> str:
-    """Return the kind of operation that the latest deployment is: that of an application, or of a directory."""
+    """Return the kind of operation that the latest deployment is: that of an application, a stack or a directory."""
     began = {"deploy": ""}
-    for kind in ("deploy", "application"):
+    for kind in ("deploy", "application", "compose"):
         with suppress(FarmError):
             began[kind] = session.on(None).client().operation(kind, 0, 0).data["record"]["ident"]
     return max(began, key=began.__getitem__)

@@ -12,6 +12,7 @@ import typer
 from farmd.base.terminal import printable
 from farmd.cli.output import ReaderGone, print_note, say, say_json
 from farmd.cli.session import Session, verb
+from farmd.config import stacks
 from farmd.findings.catalogue.tools import JOURNALCTL_FAILED, JOURNALCTL_MISSING
 from farmd.findings.catalogue.usage import JOURNAL_IS_LOCAL
 from farmd.model.journal import MOST_LINES
@@ -38,7 +39,7 @@ def logs(
 
     Without MODULE: what farmd's services wrote to this node's journal. That works while farmd is
     down. With MODULE: what its last script wrote, and the programs which that script started.
-    Of an application, or a module with timers: what its processes wrote on all nodes, by time.
+    Of an application, a stack, or a module with timers: what its processes wrote on all nodes, by time.
     `farmctl events` shows what farmd decided.
     """
     if module is not None and _has_journal(session, module):
@@ -66,7 +67,7 @@ def logs(
 def _has_journal(session: Session, module: str) -> bool:
     """Return whether the log of `module` is the journal of its units. Raises FarmError if there is no such module."""
     data = session.client().module(module).data
-    return "application" in data or "timers" in data
+    return "application" in data or "timers" in data or stacks.unit(module) in data["services"]
 
 
 def _print_output(session: Session, module: str, follow: bool, lines: int | None) -> None:

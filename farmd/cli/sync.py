@@ -13,6 +13,7 @@ from farmd.apps import layout
 from farmd.base.errors import FarmError
 from farmd.cli.module_text import shared_paths_table
 from farmd.cli.session import Session, verb
+from farmd.config import stacks
 from farmd.findings.catalogue.applications import APPLICATION_ROLLS_BACK_ALONE
 from farmd.model.rolling import ReleaseOrder
 from farmd.operations import sync as operation
@@ -113,8 +114,13 @@ def roll_back_release(
     lists the losses that the user accepts, as for `--accept`.
     """
     order = ReleaseOrder("rollback", _resolve_dot_paths(list(paths)), version=version, note=note, accept=list(accept))
-    if not (applications := [name for path in order.paths or () if (name := layout.application_at(path))]):
+    names = (layout.application_at(path) or stacks.stack_at(path) for path in order.paths or ())
+    if not (applications := list(filter(None, names))):
         session.follow(publish_or_roll_back(session, order))
+    elif version and len(paths) == 1 and stacks.stack_at(paths[0]):
+        from farmd.cli.stack import roll_back_stack
+
+        roll_back_stack(session, applications[0], order)
     elif version and len(paths) == 1:
         from farmd.cli.application import roll_back_application
 

@@ -50,7 +50,9 @@ class SharedPath:
     releases: tuple[ReleaseCommands, ...] = ()
     """The `[[release]]` tables of its module whose folders lie in this path."""
     application: str = ""
-    """The application from a `farm-app.toml` whose releases it holds. Only deployments fill such a path."""
+    """The application from a `farm-app.toml`, or the stack, whose releases it holds. Only deployments fill it."""
+    engine: str = ""
+    """Of a stack: the container engine that keeps the images of those releases."""
 
     @property
     def is_backed_up(self) -> bool:

@@ -41,6 +41,7 @@ from farmd.daemon.modules.proxied_turn import ProxiedTurn
 from farmd.daemon.modules.rolling import RollingNode
 from farmd.daemon.modules.secrets import ApplicationSecrets
 from farmd.daemon.modules.shared_paths import SharedPaths
+from farmd.daemon.modules.stacks import ComposeStacks
 from farmd.daemon.network.balancing import LoadBalancing
 from farmd.daemon.network.bgp import BgpAnnouncer, BgpMonitor
 from farmd.daemon.network.blocking import ClientBlocks
@@ -180,6 +181,7 @@ class LocalFarm:
         supervisors, holder = self._modules.supervisors, rolling.holder if rolling else lambda: ""
         daemon.add(ApplicationSecrets(config, engine, self._eligibility, nodes, supervisors, holder, emit))
         daemon.add(ApplicationUnits(config, emit))
+        daemon.add(ComposeStacks(config, emit))
         gate = self._modules.prerequisites.sync_gate
         daemon.add(SharedPaths(config, configs.current.ring, engine, self._eligibility, daemon, gate))
         if registers is not None:

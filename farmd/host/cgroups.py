@@ -54,6 +54,12 @@ def processes_in(folder: Path) -> list[int]:
     return pids
 
 
+def end_all_in(folder: Path) -> None:
+    """Kill all processes in the control group at `folder` and below it, if it exists. Does not wait for their end."""
+    with suppress(OSError):
+        (folder / "cgroup.kill").write_text("1")
+
+
 def paths_by_id(groups: Iterable[str]) -> dict[int, str]:
     """Map the kernel's id of each of `groups`, and of all groups below them, to the group's path.
 
@@ -133,8 +139,7 @@ class ControlGroup:
 
     def end(self) -> None:
         """Kill all processes in this control group and below it, without waiting for their end."""
-        with suppress(OSError):
-            (self.path / "cgroup.kill").write_text("1")
+        end_all_in(self.path)
 
     async def kill(self) -> int:
         """Kill all processes in this control group, wait for their end, and return their number. Raises KernelError."""

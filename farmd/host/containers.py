@@ -103,6 +103,8 @@ class ContainerSurvey:
     """Some files that were written in containers without any writable mount."""
     doubt: str = ""
     """Why the lists may be incomplete."""
+    images: dict[str, list[str]] = field(default_factory=dict)
+    """By engine, the names of the containers' images."""
 
 
 async def ask(owner: ContainerOwner) -> ContainerSurvey:
@@ -154,10 +156,12 @@ def survey(owner: ContainerOwner, clues: UnitClues, engines: Collection[str]) ->
     layer_files: list[ContainerPlace] = []
     doubt = "no container of it was found among root's" if called else ""
     failure = ""
+    images: dict[str, list[str]] = {}
     for engine in sorted({*engines, *called}):
         try:
             for container in select_owned(_list_containers(engine), owner, clues):
                 doubt = ""
+                images[engine] = sorted({*images.get(engine, ()), container["Config"]["Image"]})
                 writable = list(_writable_mounts(engine, container))
                 mounts += [place for place in writable if _is_left_behind(place, owner)]
                 if not any(os.path.isdir(place.source) for place in writable):
@@ -165,7 +169,7 @@ def survey(owner: ContainerOwner, clues: UnitClues, engines: Collection[str]) ->
         except (OSError, ValueError) as error:
             if engine in called:  # Another engine's trouble is no concern of this service.
                 failure = f"{engine} cannot be asked: {reason(error) if isinstance(error, OSError) else error}"
-    return ContainerSurvey(mounts, layer_files, failure or doubt)
+    return ContainerSurvey(mounts, layer_files, failure or doubt, images)
 
 
 def select_owned(containers: Sequence[Container], owner: ContainerOwner, clues: UnitClues) -> list[Container]:

@@ -13,11 +13,12 @@ from pathlib import Path
 from farmd.base.errors import FarmError, TimedOut, reason
 from farmd.base.lack import is_lack
 from farmd.base.phrases import counted, said_of
+from farmd.config import stacks
 from farmd.config.module import store
 from farmd.config.module.folder import load_any
 from farmd.config.module.values import ModuleConfig, ModuleMode
 from farmd.findings.catalogue.files import WORKS_OUTSIDE_MIRROR
-from farmd.host import datafolders, shell, systemd
+from farmd.host import cgroups, datafolders, shell, systemd
 from farmd.modules import catalogue
 from farmd.modules.machine import RUNNING, ScriptCall, Transition, WaitReason
 from farmd.modules.ocf.application import ApplicationAgents
@@ -105,6 +106,8 @@ class ApplicationRunner:
         Errors are ignored.
         """
         with suppress(FarmError):
+            if self._config.compose:
+                cgroups.end_all_in(cgroups.mount() / stacks.control_group(self._config.name))
             await self._scripts.group.kill()
         await asyncio.gather(*(systemd.kill(unit) for unit in self._config.own_units), return_exceptions=True)
 

@@ -14,7 +14,7 @@ from farmd.model.runtime.resources import ResourceState
 Resources = Mapping[str, ResourceState]
 """`class.id` -> state."""
 
-ANSWERS = tuple(kind for kind, syntax in CHECK_SYNTAX.items() if syntax.asks_application)
+ANSWERS = (*(kind for kind, syntax in CHECK_SYNTAX.items() if syntax.asks_application), CheckKind.CONTAINERS)
 """Kinds of checks that ask the application itself."""
 _CLASS_LABELS = {
     CheckKind.INTERFACE: "interface_failure",

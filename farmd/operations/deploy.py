@@ -15,6 +15,7 @@ from typing import Any
 from farmd.apps import layout
 from farmd.base.errors import BadRequest, FarmError
 from farmd.base.phrases import counted, listed
+from farmd.config import stacks
 from farmd.findings.catalogue import rolling
 from farmd.findings.catalogue.api import OUT_OF_RANGE
 from farmd.findings.catalogue.applications import DEPLOY_TO_APPLICATION, NO_APP_FILE
@@ -45,7 +46,7 @@ def find_target(cluster: Clients, source: str, target: str | None) -> str:
     answer = cluster.client().sync()
     shared = []
     for path in answer.data["paths"]:
-        if not (application := layout.application_at(path["directory"])):
+        if not (application := layout.application_at(path["directory"]) or stacks.stack_at(path["directory"])):
             shared += [] if path["is_certbots"] else [path["directory"]]
         elif target and Path(target).is_relative_to(path["directory"]):
             raise DEPLOY_TO_APPLICATION.error(option="--to", cause=f"{target} belongs to the application {application}")

@@ -12,6 +12,7 @@ from farmd.operations.runner import OperationKind
 KINDS = {
     "application": "farmd.operations.apps.deploy",
     "apply": "farmd.operations.apply_folder",
+    "compose": "farmd.operations.compose.deploy",
     "deploy": "farmd.operations.deploy",
     "patch": "farmd.operations.patch",
     "remove": "farmd.operations.members",

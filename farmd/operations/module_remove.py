@@ -4,10 +4,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
-from farmd.apps.translation import application_of
+from farmd.apps.translation import application_of, module_values
 from farmd.base.errors import FarmError
 from farmd.client import Client
 from farmd.config.module import store
@@ -41,6 +42,17 @@ def remove_module(cluster: Clients, config: Path, module: str, operator: Operato
     An `operator` who is present must agree first. In a cluster that was set up by hand, only the local node is changed.
     The last step says how to run the application without farmd.
     """
+    text = cluster.client().configuration().data["modules"].get(module, "") if is_managed(config) else ""
+    if "compose" in module_values(text):
+        from farmd.operations.compose.remove import remove_stack
+
+        yield from remove_stack(cluster, module, text, partial(_remove, cluster, config, module, operator))
+    else:
+        yield from _remove(cluster, config, module, operator)
+
+
+def _remove(cluster: Clients, config: Path, module: str, operator: Operator | None) -> Steps[None]:
+    """Do the work of `remove_module` that all kinds of modules share."""
     refuse_other_edits(cluster, config, module)
     client, is_cluster = cluster.client(), is_managed(config)
     preview = client.compare_configuration(module=module).data

@@ -131,6 +131,8 @@ def _step_lines(step: SyncStep, *, is_whole: bool) -> Iterator[tuple[str, Any]]:
             yield f"{node}: copying {path}, {in_bytes(values['bytes'])} so far", "progress"
         case "received":
             yield f"{node}: received {in_bytes(values['bytes'])} for {path}", "progress"
+        case "images":
+            yield f"{node}: received the image {listed(values['images'])}, {in_bytes(values['bytes'])}", "progress"
         case "piecewise":
             yield f"{node}: switches {path} in {values['count']} steps, new names first", "progress"
         case "staying":

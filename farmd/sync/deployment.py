@@ -30,6 +30,7 @@ from farmd.sync.manifest import Manifest
 from farmd.sync.node import SharedTree, SyncNode, SyncWork
 from farmd.sync.publication import report_changes
 from farmd.sync.recording import TreeRecorder
+from farmd.sync.stack_images import stack_text
 from farmd.sync.turns import SteeredTurns
 
 
@@ -60,7 +61,7 @@ class ReleaseJob:
             manifest, changes = self._record_release()
             if changes:
                 version = nodes.next_release(self._tree, changes, [self._site])
-                if self._tree.config.application:
+                if self._tree.config.application and not self._tree.config.engine:
                     with self._node.failing(self._tree.path):
                         version = replace(version, has_migration=application.has_migration(manifest))
                 nodes.transaction.take(self._tree, version, manifest, self._site)
@@ -88,7 +89,7 @@ class ReleaseJob:
     def describe(self) -> None:
         """Report the `farm-app.toml` of the requested version of an application, or of its current one for 0.
 
-        The text is "" if that version has no such file, or there is no version at all.
+        Of a stack it is the `stack.json`. The text is "" if that version has no such file, or there is none at all.
         """
         node, tree, number = self._node, self._application_tree(), self._request.version
         with node.locked(SyncWork.LOOKING, LOCK_S):
@@ -99,7 +100,8 @@ class ReleaseJob:
             if number and not versions:
                 raise NO_SUCH_VERSION.error(version=number, previous=False, path=tree.path, me=node.me)
             with node.failing(tree.path):
-                text = application.app_text(tree.store.manifest(record, versions[-1])) if versions else ""
+                read = stack_text if tree.config.engine else application.app_text
+                text = read(tree.store.manifest(record, versions[-1])) if versions else ""
         self._all.report("app-file", text=text)
 
     def _application_tree(self) -> SharedTree:

@@ -57,7 +57,9 @@ class LiveDirectory:
 
         For an application, that includes its user.
         """
-        if self.config.application:
+        if self.config.engine:
+            self.place.parent.mkdir(0o700, parents=True, exist_ok=True)
+        elif self.config.application:
             make_account(self.config.application)
         self.real = real_path(self.place)
         os.close(open_folder(self.real, make=True))

@@ -31,6 +31,7 @@ from farmd.sync.live import LiveDirectory
 from farmd.sync.loading import NOTHING_PENDING, load
 from farmd.sync.manifest import Manifest
 from farmd.sync.settings import SyncSettings
+from farmd.sync.stack_loading import load_stack_release
 from farmd.sync.stage import VersionStage
 from farmd.sync.store import PathStore, VersionLedger
 from farmd.sync.versions import NO_VERSION, PeerVersions
@@ -333,6 +334,8 @@ class SyncNode:
             daemon = Client(Path(self.settings.api_socket))
             if not tree.config.application:
                 load(tree.config, tree.live.place, pending, self.me, daemon, report, migrates=migrates)
+            elif pending and tree.config.engine:
+                load_stack_release(tree.config.application, self.me, daemon, report, is_tentative=tree.is_tentative)
             elif pending:
                 load_application(
                     tree.config, self.me, daemon, report, migrates=migrates, is_tentative=tree.is_tentative

@@ -78,6 +78,13 @@ class FetchBlobs(SyncPeerCall[list[int]], name="blobs", reply_key="lengths"):
     digests: list[str]
 
 
+class FetchImage(SyncPeerCall[bool], name="image", reply_key="has_image"):
+    """Return whether you have this image of the stack at `path`. Then send its archive."""
+
+    path: str
+    image_id: str
+
+
 class RunChecks(SyncPeerCall[Sequence[CheckOutcome]], name="checks", reply_key="checks"):
     """Run the modules' checks, and repeat the failing ones for at most so long."""
 

@@ -19,6 +19,7 @@ from farmd.sync import peer_calls as calls
 from farmd.sync import wire
 from farmd.sync.coordinator import LOCK_S
 from farmd.sync.node import SharedTree, SyncNode, SyncWork
+from farmd.sync.stack_images import send_image
 from farmd.sync.transaction import Transaction
 from farmd.sync.versions import PeerVersions, Version
 
@@ -73,6 +74,8 @@ class _PeerCall:
                 while request["ask"] not in (calls.FetchVersion.NAME, calls.UnlockNode.NAME):
                     if request["ask"] == calls.FetchBlobs.NAME:
                         self._send_blobs(from_json(calls.FetchBlobs, request))
+                    elif request["ask"] == calls.FetchImage.NAME:
+                        send_image(self._node, self._channel, from_json(calls.FetchImage, request))
                     else:
                         self._channel.send(self._answer(request))
                     request = self._channel.receive()

@@ -18,6 +18,8 @@ from typing import Any, Protocol, Self
 from farmd.base.errors import FarmError
 from farmd.base.files.user_tree import pinned_folder
 from farmd.compat import sync_peers
+from farmd.compose.engine import Engine
+from farmd.compose.images import lacking_images
 from farmd.config.module.sharing import CERTBOT_FOLDER
 from farmd.findings.catalogue.sync import (
     SYNC_CONFLICT,
@@ -49,6 +51,7 @@ from farmd.sync.node import SharedTree, SyncNode, SyncWork
 from farmd.sync.peer_calls import NewVersion
 from farmd.sync.recording import TreeRecorder
 from farmd.sync.sandbox import confined, run_command
+from farmd.sync.stack_images import fetch_images, stack_in
 from farmd.sync.versions import FailedRelease, Version
 from farmd.sync.wire import PeerStep
 
@@ -236,6 +239,8 @@ class Transaction:
                 plan.tree.store.packs.seal()
                 _flush_own(plan, is_first=old is None)
                 self._find_loads(plan)
+                if plan.tree.config.engine:
+                    self._fetch_images(plan, old)
         if validated := [plan.tree for plan in self._plans if plan.tree.config.validate]:
             with node.failing(validated[0].path):
                 previews = [mount for plan in self._plans for mount in _preview(plan)]
@@ -243,6 +248,19 @@ class Transaction:
                 if failure := run_command(tree.config.validate, tree.live.place, previews):
                     kind = SYNC_LACKS_CERTIFICATE if CERTBOT_FOLDER in failure else SYNC_INVALID
                     raise kind.error(path=tree.path, command=tree.config.validate, me=node.me, said=failure)
+
+    def _fetch_images(self, plan: _PathPlan, old: Manifest | None) -> None:
+        """Give this node the images of the stack's release in `plan`, which follows `old`. Raises OSError.
+
+        A mirror's first release is down until it has switched, so its standby gets the images afterwards.
+        """
+        shared = plan.tree.config
+        if (stack := stack_in(plan.manifest)) and not (shared.nodes and stack_in(old) is None):
+            counter = _ByteCounter(self._report, f"the images of {shared.application}")
+            if images := fetch_images(self._node, shared, stack, counter.count):
+                self._report("images", images=images, bytes=counter.bytes)
+        elif stack:
+            lacking_images(Engine(shared.engine), shared.application, stack)  # It pins those that are here.
 
     def _find_loads(self, plan: _PathPlan) -> None:
         """Record in `plan` which services and release commands must load the new files.

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the agent does by itself, in three threads, so that a long scan or copy delays no answer about the gate."""
+"""What the agent does by itself, in several threads, so that a long scan or copy delays no answer about the gate."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from math import inf
 
-from farmd.base.errors import FarmError
+from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.log import log
 from farmd.findings.catalogue.sync import SYNC_BUSY
 from farmd.model.sync import SharedPathData
@@ -20,6 +20,8 @@ from farmd.sync.changes import significant
 from farmd.sync.deployed import deployed_in, spared_changes, without
 from farmd.sync.node import SharedTree, SyncNode, SyncWork
 from farmd.sync.publication import Publication
+from farmd.sync.stack_images import prune_old_images, restore_images
+from farmd.sync.store import PathRecord
 from farmd.sync.versions import PeerVersions
 
 QUIET_S = 2.0
@@ -28,6 +30,7 @@ _POLL_S = 0.25
 _ASK_S, _ASK_SOON_S = 5.0, 0.25
 _RETRY_S = 15.0
 _APPLICATION_S = 10.0
+_IMAGES_S = 20.0
 _FLUSH_S = 30.0
 """The kernel writes its cache out about as often, so this adds little."""
 _SCAN_S, _BLIND_SCAN_S = 600.0, 30.0
@@ -49,12 +52,18 @@ class SyncUpkeep:
         self._flushed_s = time.monotonic()
         self._tried_s: dict[str, float] = {}
         self._failed_s: dict[str, float] = {}
+        self._imaged_s = dict.fromkeys(node.trees, -inf)
+        self._pruned: dict[str, PathRecord] = {}
+        """By a stack's path, its record when its images were last pruned."""
         self.sure_ns = 0
         """The node's `sure_ns`, as it was before `paths` were read. So they include what the node has heard by then."""
 
     def start(self) -> None:
-        """Start the three threads that repeat `follow_others`, `poll` and `survey` until the process ends."""
-        for step, event in ((self.follow_others, self._woken), (self.poll, None), (self.survey, self._news)):
+        """Start a thread for each of the steps, which repeats it until the process ends."""
+        steps = [(self.follow_others, self._woken), (self.poll, None), (self.survey, self._news)]
+        if any(tree.config.engine for tree in self._node.trees.values()):
+            steps.append((self.keep_images, None))
+        for step, event in steps:
             threading.Thread(target=self._repeat, args=(step, event or threading.Event()), daemon=True).start()
 
     def _repeat(self, step: Callable[[], float], woken: threading.Event) -> None:
@@ -102,6 +111,28 @@ class SyncUpkeep:
         if self.silent or any(answer.is_publishing for answer in answers.values()) or self.lagging():
             return 1.0
         return _ASK_SOON_S if node.members and node.sure_ns <= node.view.away_ns else _ASK_S
+
+    def keep_images(self) -> float:
+        """Fetch the images that a stack's release lacks, and prune old ones. Return the seconds until the next run."""
+        node = self._node
+        for tree in node.trees.values():
+            record = node.ledger[tree.path]
+            is_new = record is not self._pruned.get(tree.path)
+            if not tree.config.engine or not (is_new or time.monotonic() - self._imaged_s[tree.path] > _IMAGES_S):
+                continue
+            self._imaged_s[tree.path] = time.monotonic()
+            try:
+                if is_new:
+                    with node.locked(SyncWork.LOOKING, 0):
+                        self._pruned[tree.path] = record
+                        node.tidy(tree)
+                        prune_old_images(node, tree)
+                restore_images(node, tree)
+            except FarmError:
+                continue  # A deployment has the lock.
+            except OSError as error:
+                log(node.me, "sync.images_failed", f"{tree.config.application}: {reason_and_file(error)}")
+        return 1.0
 
     def lagging(self) -> list[str]:
         """Return the other members of the view that lacked one of this node's versions at their last answer."""

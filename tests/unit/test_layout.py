@@ -62,8 +62,9 @@ MAY_IMPORT: dict[str, set[str]] = {
     | {"mirror.connection", "mirror.datapath", "mirror.activitylog", "mirror.resync", "registers", "sandbox"},
     "sandbox": COMMON | {"host", "checks", "mirror.connection", "mirror.datapath"},
     "apps": COMMON | {"host"},
-    "sync": COMMON | {"channel", "client", "trees", "host", "operations", "apps"},
-    "checks": COMMON | {"host", "apps"},
+    "compose": COMMON | {"host"},
+    "sync": COMMON | {"channel", "client", "trees", "host", "operations", "apps", "compose"},
+    "checks": COMMON | {"host", "apps", "compose"},
     "modules": COMMON | {"host", "checks"},
     "proxy": COMMON | {"host", "checks", "balancing", "apps"},
     "mirrord": {"registers"},  # An alias for release a8d736c1.
@@ -75,7 +76,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "joining": COMMON | {"client", "host", "revisions"},
     "install": COMMON | {"host"},
     "install.dpkg_hook": COMMON | {"client", "host", "modules", "mirror.datapath"},
-    "operations": COMMON | {"client", "install", "joining", "revisions", "apps"},
+    "operations": COMMON | {"client", "install", "joining", "revisions", "apps", "compose"},
     "console": COMMON | {"client", "install", "joining"},
     "web": COMMON | {"client", "joining", "revisions", "console"},
     "daemon.policy": _DAEMON,
@@ -85,7 +86,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "daemon.network": _RUNTIME | {"trace"},
     "daemon.mirrors": _RUNTIME,
     "daemon.membership": _RUNTIME | {"daemon.changes"},
-    "daemon.modules": _BELOW_MODULES | {"checks", "sandbox"},
+    "daemon.modules": _BELOW_MODULES | {"checks", "sandbox", "compose"},
     "daemon.admin": _BELOW_MODULES | {"daemon.modules", "operations"},
     "daemon": _BELOW_MODULES | {"daemon.api", "daemon.membership", "daemon.modules", "daemon.admin"},
     # A frozen daemon cannot say how its lease stands, so the lab also looks at what is pinned.
@@ -94,7 +95,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "trace": COMMON | {"client", "host", "filter"},
     "cli": COMMON
     | {"access", "revisions", "joining", "client", "lab", "doctor", "channel", "mirror.datapath"}
-    | {"host", "install", "operations", "console", "apps"},
+    | {"host", "install", "operations", "console", "apps", "compose"},
 }
 """Which packages a package may import besides itself. `client` is the module that speaks the daemon's API."""
 

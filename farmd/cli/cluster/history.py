@@ -22,6 +22,7 @@ from farmd.cli.options import YesOption, require_consent
 from farmd.cli.output import local_clock, print_note, table, warn
 from farmd.cli.session import Session, verb, with_json_data
 from farmd.client import Answer
+from farmd.config import stacks
 from farmd.findings.catalogue import revisions as revision_findings
 from farmd.findings.catalogue.applications import APPLICATION_ROLLS_BACK_ALONE, NO_APPLICATION_RELEASE
 from farmd.model.sync import SyncHistory
@@ -113,7 +114,8 @@ def rollback(
     else:
         entries = _fetch_history(session, needs_releases=str(name).startswith(HistoryKind.RELEASE))[1]
     if application is not None:
-        entries = [entry for entry in entries if entry.parts == (str(layout.folder(application)),)]
+        own = [(str(folder(application)),) for folder in (layout.folder, stacks.release_folder)]
+        entries = [entry for entry in entries if entry.parts in own]
         if not entries:
             raise NO_APPLICATION_RELEASE.error(application=printable(application))
     last = last_change(entries)

@@ -22,12 +22,15 @@ from farmd.cli.options import ConfigOption as ConfigOption
 from farmd.cli.output import print_note, table
 from farmd.cli.session import Session, verb
 from farmd.config import spellings
+from farmd.findings.catalogue.stacks import STACK_USAGE
 from farmd.model.module_options import ReadyOptions
 from farmd.operations.operator import Operator
 
 if TYPE_CHECKING:
     from farmd.config.module.values import ModuleConfig
     from farmd.findings.finding import Finding
+
+_COMPOSE = "compose"
 
 SetOption = Annotated[
     list[str] | None, typer.Option("--set", metavar="NAME=VALUE", help="A macro of a .safe package; repeatable")
@@ -44,8 +47,18 @@ AddArgument = Annotated[
     ),
 ]
 VipOption = Annotated[str, typer.Option("--vip", metavar="ADDRESS", help="Template: its virtual IP")]
+FolderArgument = Annotated[
+    Path | None,
+    typer.Argument(metavar="[DIR]", readable=False, help="Template compose: the folder of the Compose file"),
+]
 ServiceOption = Annotated[
-    str, typer.Option("--service", metavar="UNIT", help="Template: its systemd unit, if farmd does not find it")
+    list[str] | None,
+    typer.Option(
+        "--service",
+        metavar="UNIT",
+        help="Template: its systemd unit, if farmd does not find it. Template compose: run only this service of the "
+        "file; repeatable",
+    ),
 ]
 PortOption = Annotated[
     list[str] | None,
@@ -76,7 +89,7 @@ AccessLogOption = Annotated[
 ]
 HostOption = Annotated[
     list[str] | None,
-    typer.Option("--host", metavar="NAME", help="Template proxy: --to gets only this host name's requests; repeatable"),
+    typer.Option("--host", metavar="NAME", help="Templates proxy and compose: a host name of the site; repeatable"),
 ]
 ToOption = Annotated[str, typer.Option("--to", metavar="MODULE:PORT", help="Template proxy: the application behind it")]
 ImageOption = Annotated[
@@ -178,9 +191,10 @@ def print_module_warning(finding: Finding) -> None:
 def add(
     session: Session,
     source: AddArgument = None,
+    folder: FolderArgument = None,
     settings: SetOption = None,
     vip: VipOption = "",
-    service: ServiceOption = "",
+    service: ServiceOption = None,
     port: PortOption = None,
     other: WithOption = "",
     directory: DirectoryOption = None,
@@ -197,7 +211,8 @@ def add(
 ) -> None:
     """Add a module to all nodes, and start it. A database runs on one node at a time.
 
-    Templates, such as `nginx`, come with farmd. Without SOURCE, farmctl lists them.
+    Templates, such as `nginx`, come with farmd. Without SOURCE, farmctl lists them. `compose DIR` runs the
+    Compose file in DIR as it is: see `farmctl help containers`.
 
     If the module exists, a template adds what it lacks, such as ports and sites, and shows the difference. Your
     settings and files stay, but --affinity changes its rules. A module of mode mirror, or for another application, is
@@ -214,17 +229,28 @@ def add(
     if source is None:
         show_templates(session)
         return
+    unit = service[-1] if service else ""
     wanted = ReadyOptions(
-        spellings.address(vip) or vip, service, tuple(port or ()), other, tuple(directory or ()), image, to
+        spellings.address(vip) or vip, unit, tuple(port or ()), other, tuple(directory or ()), image, to
     )
     request = NewModule(
         source, name, wanted, parse_settings(settings or []), tuple(access_log or ()), parse_affinity(affinity)
     )
     request = replace(request, ack=ack, backup=load_backup_file(backup) if backup else {})
+    request = replace(request, wanted=replace(wanted, hosts=tuple(host or ())))
+    if folder is not None or (str(source) == _COMPOSE and not (source / "module.toml").exists()):
+        from farmd.operations.compose.add import add_stack
+
+        if folder is None or str(source) != _COMPOSE:
+            cause = "only the template compose takes a folder, and it needs one"
+            raise STACK_USAGE.error(subject="DIR", cause=cause, step="Run `farmctl module add compose DIR`")
+        place = Path(os.path.realpath(folder))
+        picked = list(dict.fromkeys(service or ()))
+        session.follow(add_stack(session, config, place, picked, request, terminal_operator(session, yes)))
+        return
     if host:
         from farmd.operations.site_add import add_site
 
-        request = replace(request, wanted=replace(wanted, hosts=tuple(host)))
         session.follow(add_site(session, config, request, terminal_operator(session, yes)))
         return
     session.follow(add_module(session, config, request, terminal_operator(session, yes)))
@@ -249,6 +275,7 @@ def show_templates(session: Session) -> None:
     answer = session.client().catalogue()
     modes = answer.data.get("modes", {})
     rows = [(name, modes.get(name, ""), title) for name, title in answer.data["modules"].items()]
+    rows = sorted([*rows, (_COMPOSE, "farm or mirror", "a Compose file, with Docker or Podman: add `compose DIR`")])
     text = "To add one of them: farmctl module add NAME --vip ADDRESS, for mode mirror also --with NODE"
     text += ".\nIf farmd does not find service or data, add --service UNIT or --directory PATH."
     session.print_answer(answer, f"{table(('READY', 'MODE', 'WHAT IT IS'), rows)}\n\n{text}")

@@ -31,6 +31,8 @@ class CheckKind(StrEnum):
     COMMAND = "command"
     OCF = "ocf"
     APPLICATION = "application"
+    RELEASE = "release"
+    CONTAINERS = "containers"
 
 
 @dataclass(frozen=True, slots=True)

@@ -82,6 +82,7 @@ from farmd.config.module.values import (
     SiteSettings,
 )
 from farmd.config.shared_paths import MAX_SHARED, RELEASE_TIMEOUT_S, ReleaseCommands
+from farmd.config.stacks import ENGINES, ComposeSettings
 from farmd.model.network.rules import MAX_VIPS, Affinity, Protocol
 
 MAX_CHECKS = 100
@@ -93,6 +94,7 @@ MAX_STATIC = 16
 _ACTIONS = ("restart", "stopstart", "swap", "stop", "wait", "none")
 _AGENT_ACTIONS = tuple(action for action in _ACTIONS if action != "wait")
 _FARM, _LIGHT, _MIRROR = (ModuleMode.FARM,), (ModuleMode.LIGHT,), (ModuleMode.MIRROR,)
+ServiceName = Annotated[str, Field(pattern="^[a-zA-Z0-9._-]+$", max_length=200)]
 _AutoOrManual = Annotated[str, choice(str, ("auto", "manual"))]
 
 
@@ -399,6 +401,23 @@ class ApplicationTable(Table):
         return ApplicationMark(**read_attributes(self, ApplicationMark))
 
 
+class ComposeTable(Table):
+    """`[compose]`: the module runs the services of a Compose file."""
+
+    project: Annotated[str, Field(pattern="^[a-z0-9][a-z0-9_-]*$", max_length=200)]
+    """The name of the Compose project. Modules with the same one reach each other's services by name."""
+    engine: Annotated[str, choice(str, ENGINES)] = ENGINES[0]
+    """`"docker"` or `"podman"`, on all of its nodes."""
+    services: Annotated[list[ServiceName], Field(max_length=MAX_CHECKS)] = Field(default=[])
+    """The services that it runs. A change takes effect with the next deployment. Default: all."""
+    private_ports: Annotated[list[Port], Field(max_length=MAX_CHECKS)] = Field(default=[])
+    """The TCP ports that farmd publishes at the VIP for the project's other modules. Only nodes reach them."""
+
+    def value(self) -> ComposeSettings:
+        """Return the table as a frozen value."""
+        return ComposeSettings(**read_attributes(self, ComposeSettings))
+
+
 class ModuleFile(Table):
     """`/etc/farmd/modules/NAME/module.toml` describes one module. Change it with `farmctl module edit NAME`. Durations
     are written as `"500ms"`, `"10s"` or `"24h"`.
@@ -517,6 +536,9 @@ class ModuleFile(Table):
     application: ApplicationTable | None = None
     """The module belongs to an [application](../how-to/application.md). Each deployment rewrites the keys that
     `farm-app.toml` decides, and keeps the others."""
+    compose: ComposeTable | None = None
+    """The module runs [containers from a Compose file](../how-to/containers.md). That implies its unit, two checks and
+    a shared path for its releases."""
     site: Annotated[SiteTable | None, Key(modes=_FARM)] = None
     """Mode `farm`: the proxy sends the module the requests for its [host names](../how-to/proxy.md#several-sites). The
     module needs no VIP and no rule."""

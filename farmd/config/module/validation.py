@@ -65,6 +65,8 @@ def validation_errors(file: ModuleFile) -> Iterator[ValidationError]:
     yield from _proxy_errors(file)
     yield from _site_errors(file)
     yield from _application_errors(file)
+    if file.compose and (file.application or file.proxy):
+        yield ValidationError(("compose",), "a stack is neither an application nor a proxy", "Make two modules.")
     yield from _check_errors(file)
     yield from _agent_errors(file)
     yield from _rule_errors(file)

@@ -18,6 +18,7 @@ from farmd.config.module.check_kinds import CHECK_SYNTAX
 from farmd.config.module.check_kinds import CheckKind as CheckKind
 from farmd.config.module.check_kinds import host_port as host_port
 from farmd.config.shared_paths import SharedPath
+from farmd.config.stacks import ComposeSettings
 from farmd.model.network.rules import ALL_PORTS, Address, Affinity, Protocol
 from farmd.model.refusals import ConnectionLimits
 
@@ -452,6 +453,7 @@ class ModuleConfig:
     proxy: ProxySettings | None = None
     site: SiteSettings | None = None
     application: ApplicationMark | None = None
+    compose: ComposeSettings | None = None
     proxied_ports: tuple[int, ...] = ()
     """Those to which other modules' proxies send requests. Only known in a cluster: see `proxying`."""
     request_affinity: Affinity = Affinity.CLIENT_IP_PORT

@@ -19,6 +19,7 @@ from farmd.base.errors import writing
 from farmd.base.phrases import in_bytes
 from farmd.base.privacy import unmarked
 from farmd.base.terminal import map_texts, printable_line
+from farmd.config import stacks
 from farmd.config.app.value_types import is_app_name
 from farmd.daemon.admin.operations import Operations
 from farmd.daemon.runtime.controller import Controller, StepResult
@@ -31,7 +32,7 @@ from farmd.model.rolling import APP_CHECK_S, ReleaseOrder
 from farmd.model.runtime.callers import AccessRole
 from farmd.model.uploads import UPLOAD_BYTES, UPLOAD_OPTIONS, UPLOAD_S, UploadedDeploymentData
 
-_KIND = "application"
+_KIND, _STACK_KIND = "application", "compose"
 _SPARE_BYTES = 256 << 20
 """An upload leaves so much of the disk to farmd's other files."""
 _LONGEST_NOTE = 200
@@ -85,7 +86,8 @@ class Uploads(Controller):
 
     async def _receive(self, request: Request, application: str) -> UploadedDeploymentData:
         """Store the archive that is the request's body, and begin to deploy it."""
-        from farmd.operations.apps.deploy import AppOrder  # Most nodes never need it.
+        from farmd.operations.apps.deploy import AppOrder  # Most nodes never need these.
+        from farmd.operations.compose.deploy import StackOrder
 
         release, caller = _release_order(request), request.state.caller
         length = request.headers.get("content-length", "")
@@ -94,8 +96,10 @@ class Uploads(Controller):
         folder = self._arriving[application] = self._folder / f"{application}-{os.urandom(8).hex()}"
         try:
             await self._store(request, archive := folder / "archive")
-            order = AppOrder(application, release, is_restricted=bool(caller.application), archive=str(archive))
-            record = await self._operations.begin(_KIND, order, caller.account)
+            is_stack = await asyncio.to_thread(stacks.release_folder(application).exists)
+            kind, make_order = (_STACK_KIND, StackOrder) if is_stack else (_KIND, AppOrder)
+            order = make_order(application, release, is_restricted=bool(caller.application), archive=str(archive))
+            record = await self._operations.begin(kind, order, caller.account)
         finally:
             del self._arriving[application]
             self.wake()
@@ -139,7 +143,7 @@ class Uploads(Controller):
 
 def _is_upload(record: OperationRecord) -> bool:
     """Return whether the operation `record` deploys an uploaded archive."""
-    return record.kind == _KIND and bool(record.order.get("archive"))
+    return record.kind in (_KIND, _STACK_KIND) and bool(record.order.get("archive"))
 
 
 def _release_order(request: Request) -> ReleaseOrder:

@@ -3,11 +3,13 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.errors import FarmError
+from farmd.config import stacks
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
 from farmd.filter.fence import LocalPrograms
@@ -25,7 +27,7 @@ class ApplicationGroups:
         self._asked: tuple[str, bool | None] | None = None
 
     async def folders(self) -> list[Path]:
-        """Return the control groups of the module's scripts, and of its units that have run.
+        """Return the control groups of the module's scripts and containers, and of its units that have run.
 
         Raises KernelError on a host without cgroup v2.
         """
@@ -39,7 +41,10 @@ class ApplicationGroups:
                         self._folders[unit] = cgroups.mount() / group
                 except FarmError:
                     self._asked = None
-        return [*self._folders.values(), supervisor.scripts.group.path]
+        folders = [*self._folders.values(), supervisor.scripts.group.path]
+        if supervisor.config.compose:
+            folders.append(cgroups.mount() / stacks.control_group(supervisor.config.name))
+        return folders
 
 
 class ApplicationFence(Controller):
@@ -94,8 +99,17 @@ class ApplicationFence(Controller):
                 _cgroup_id(cgroups.mount() / cgroups.group_of("self").lstrip("/")) if self._supervisors else 0,
                 {group: _cgroup_id(supervisor.checks.group.path) for group, supervisor in self._by_group.items()},
                 frozenset(group for group, supervisor in self._by_group.items() if _may_start(supervisor)),
+                self._bridges(),
             )
         return LocalPrograms()
+
+    def _bridges(self) -> frozenset[int]:
+        """Return the indices of the interfaces behind which the modules' containers are."""
+        modules = (supervisor.config for supervisor in self._supervisors)
+        prefixes = tuple(stacks.bridge(module.name) for module in modules if module.compose)
+        return frozenset(
+            index for index, name in (socket.if_nameindex() if prefixes else ()) if name.startswith(prefixes)
+        )
 
 
 def _may_start(supervisor: ModuleSupervisor) -> bool:

@@ -12,7 +12,7 @@ import json
 import os
 import shlex
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict
 from fnmatch import fnmatch
@@ -20,8 +20,10 @@ from pathlib import Path, PurePath
 from typing import NotRequired, TypedDict, cast
 
 from farmd.base.errors import FarmError
+from farmd.base.net.codec import to_json
 from farmd.base.programs import cut_off
 from farmd.client import module_path
+from farmd.compose.node_files import load_stack
 from farmd.config.mirror.reader import overlap
 from farmd.config.module.values import ModuleConfig
 from farmd.daemon.runtime.controller import Controller, StepResult
@@ -37,10 +39,12 @@ from farmd.findings.catalogue.footprint import (
     STANDBY_VERSION_DIFFERS,
     WRITES_NOT_MIRRORED,
 )
-from farmd.findings.finding import Finding, Severity
+from farmd.findings.catalogue.stacks import IMAGE_MISSING, OWN_IMAGE_MISSING
+from farmd.findings.finding import Finding, FindingKind, Severity
 from farmd.host import cgroups, containers, datafolders, dpkg, settings_files, systemd, writes
 from farmd.host.net.listeners import listeners
 from farmd.host.writes import WriteScope, WrittenFile
+from farmd.model.containers import ContainerNeeds
 from farmd.modules import catalogue, memory
 from farmd.modules.outside import EmitWithCause
 from farmd.modules.supervisor import ModuleSupervisor
@@ -180,10 +184,29 @@ class FootprintMonitor(Controller):
         return findings
 
     async def _check_containers(self) -> list[Finding]:
-        """Return findings for the data that the module's containers keep outside the mirror."""
+        """Return findings for the data that the containers keep outside the mirror, and for the standby's images."""
+        name = self._config.name
+        if self._config.compose:  # Its release has put all data into the mirror.
+            stack = await asyncio.to_thread(load_stack, name)
+            names = {stack.pinned_name(name, key): image.name for key, image in stack.images.items()} if stack else {}
+            return await self._check_images(IMAGE_MISSING, self._config.compose.engine, names)
         owner = containers.ContainerOwner.of_module(self._config)
         survey = await containers.ask(owner)
-        return container_findings(survey, module=self._config.name, standby=self._peer, directory=owner.mirrored[0])
+        findings = container_findings(survey, module=name, standby=self._peer, directory=owner.mirrored[0])
+        for engine, images in survey.images.items():
+            findings += await self._check_images(OWN_IMAGE_MISSING, engine, {image: image for image in images})
+        return findings
+
+    async def _check_images(self, kind: FindingKind, engine: str, images: Mapping[str, str]) -> list[Finding]:
+        """Return a finding of `kind` if the standby's `engine` lacks one of `images`, which has each one's title."""
+        if not self._has_standby():
+            return []
+        body = to_json(ContainerNeeds(engine, list(images)))
+        with suppress(FarmError):
+            answer = await self._nodes.call(self._peer, "POST", "/v1/container-needs", body, within_s=_ASK_S)
+            if lacking := [images[image] for image in answer.data["images"]]:
+                return [kind(module=self._config.name, node=self._peer, images=lacking)]
+        return []
 
     async def _compare_with_standby(self) -> list[Finding]:
         """Return findings for the settings and packages that differ on the standby; none if it cannot be compared."""

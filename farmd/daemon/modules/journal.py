@@ -6,6 +6,7 @@ from __future__ import annotations
 from starlette.requests import Request
 
 from farmd.apps import layout
+from farmd.config import stacks
 from farmd.daemon.modules.manager import ModuleManager
 from farmd.daemon.runtime.routes import Query
 from farmd.host.journal import read_journal
@@ -23,6 +24,8 @@ async def module_journal(host: ModuleManager, request: Request, module: str) -> 
     if config.application:
         prefix = layout.unit(config.application.name, "")
         units.append(f"{prefix}*")
+    if config.compose:
+        prefix = stacks.UNIT_PREFIX
     if not units:  # journalctl would show everything.
         return JournalData(lines=[], end="", has_more=False)
     page = await read_journal(units, request.query_params.get("after", ""), lines)

@@ -42,7 +42,7 @@ from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.weights import OwnWeights
 from farmd.filter.control import Filter
-from farmd.findings.catalogue.footprint import DRAIN_WOULD_LOSE_DATA, LOSES_DATA
+from farmd.findings.catalogue.footprint import DRAIN_WOULD_LOSE_DATA, STOPS_DRAIN
 from farmd.findings.catalogue.module_commands import (
     MODULE_IS_ELSEWHERE,
     MODULE_IS_STOPPED,
@@ -262,13 +262,13 @@ class ModuleManager(Controller):
         return frozenset({*moving, *self.timers.running_modules()})
 
     async def refuse_data_loss(self) -> None:
-        """Raise Refused if a drain of this node would move a module away from some of its data."""
+        """Raise Refused if a drain of this node would move a module away from some of its data, or its images."""
         for pair in (pair for pair in self._pairs.values() if pair.can_move):
             # New faults are seen at once, but a repair is not.
             if any(finding.kind.severity is Severity.ERROR for finding in pair.footprint.findings):
                 await pair.footprint.errors(_DRAIN_CHECK_S)
             for finding in pair.findings():
-                if finding.kind.severity is Severity.ERROR and any(kind.matches(finding) for kind in LOSES_DATA):
+                if finding.kind.severity is Severity.ERROR and any(kind.matches(finding) for kind in STOPS_DRAIN):
                     raise DRAIN_WOULD_LOSE_DATA.error(node=self._me, cause=finding.text, remedy=finding.remedy)
 
     def belong_elsewhere(self) -> bool:

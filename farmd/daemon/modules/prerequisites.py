@@ -56,12 +56,12 @@ class ModulePrerequisites:
         """Return when the module of `supervisor` may begin, and show in its status why it waits until then.
 
         A module that this node has run before does not wait, and a person's command ends the wait. Nor do mirror
-        modules and applications, which have checks of their own for this.
+        modules, applications and stacks, which have checks of their own for this.
         """
         module, began_s = supervisor.config, time.monotonic()
         self._waiting.add(module.name)
         await asyncio.sleep(0)  # All modules are counted before the first ends its wait.
-        while supervisor.may_wait and not (module.pair or module.application):
+        while supervisor.may_wait and not (module.pair or module.application or module.compose):
             if (lack := await self._lack(module)) == _NOTHING:
                 break
             is_early = time.monotonic() - began_s < _QUIET_S

@@ -339,7 +339,7 @@ def _gated_groups(config: FarmConfig) -> frozenset[int]:
 def _unneeded_paths(config: FarmConfig, group: int) -> frozenset[str]:
     """Return the shared paths that the clients of `group` do not depend on: those of other applications."""
     marks = [module.application for module in config.modules if module.name == config.groups[group].name]
-    needed = {"", *(mark.name for mark in marks if mark)}
+    needed = {"", config.groups[group].name, *(mark.name for mark in marks if mark)}
     return frozenset(shared_path.path for shared_path in config.shared if shared_path.application not in needed)
 
 

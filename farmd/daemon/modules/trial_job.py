@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from farmd.base.phrases import listed
+from farmd.config import stacks
 from farmd.config.farm.values import THIS_NODE
 from farmd.config.module.values import CheckKind, CheckPhase, ModuleAction
 from farmd.findings.catalogue.trials import NO_STANDBY_TEST, NO_STANDBY_TEST_OF_GUESTS
@@ -73,7 +74,7 @@ async def _application(supervisor: ModuleSupervisor, reached: Callable[[str], st
     services = [await _properties(unit) for unit in names]
     units = await _with_dependencies(services)
     for name, unit in units.items():
-        if _RUNS_GUESTS.search(" ".join(unit["ExecStart"])) or name.startswith("farm-vm@"):
+        if _RUNS_GUESTS.search(" ".join(unit["ExecStart"])) or name.startswith(("farm-vm@", stacks.UNIT_PREFIX)):
             raise NO_STANDBY_TEST_OF_GUESTS.error(unit=name, **about)
     absent = [
         needed for unit in units.values() for key in _NEEDS for needed in _programs(unit[key]) if needed not in units

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+from farmd.config import stacks
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import CheckKind
 from farmd.daemon.policy.health import shared_groups
@@ -30,7 +31,7 @@ def concerned(config: FarmConfig, module: str, path: str) -> set[str]:
     }
     owners |= {other.name for other in config.modules if other.application and other.application.name in owners}
     shared = {config.groups[group].name for group in shared_groups(config)}
-    if path and not owners & shared:  # Any of them may serve these files.
+    if path and not (owners & shared or stacks.stack_at(path)):  # Any of them may serve these files.
         return owners | (on_all_nodes(config) - {module.name for module in config.modules if module.proxy})
     return owners | {
         dependent.name

@@ -115,3 +115,6 @@ WORKER_DOES_NOT_START = refusal(
     "Fix the cause, and deploy again",
     raises=FarmError,
 )
+STACK_NOT_PERMITTED = APPLICATION_NOT_PERMITTED.variant(
+    remedy="Nothing has changed. Use --image SERVICE=IMAGE. For anything else, an admin runs `farmctl deploy` on a node"
+)

@@ -2,6 +2,7 @@
 """Findings about what an application has on its primary and lacks on its standby."""
 
 from farmd.findings.catalogue.modules import DATA_NOT_MIRRORED
+from farmd.findings.catalogue.stacks import IMAGE_MISSING
 from farmd.findings.finding import Severity, error, refusal, warning
 
 _LOCAL = "with `farmctl module edit {module}`"
@@ -88,7 +89,8 @@ LOSES_DATA = (DATA_NOT_MIRRORED, LINKED_WRITES_NOT_MIRRORED, CONTAINER_DATA_NOT_
 """With one of these errors, a module that moves leaves data behind."""
 WRITES_OUTSIDE = (WRITES_NOT_MIRRORED, CONTAINER_DATA_NOT_MIRRORED)
 """With one of these no drill passes, even if it is only a warning: the application may start well without its data."""
-STANDBY_LACKS = (*LOSES_DATA, STANDBY_SETTINGS_DIFFER)
+STOPS_DRAIN = (*LOSES_DATA, IMAGE_MISSING)
+STANDBY_LACKS = (*STOPS_DRAIN, STANDBY_SETTINGS_DIFFER)
 
 STANDBY_LACKS_FILES = refusal("standby-lacks-files", "{action}", "{cause}", "{remedy}", runbook="switchover-refused")
 DRAIN_WOULD_LOSE_DATA = refusal(

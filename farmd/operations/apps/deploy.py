@@ -8,6 +8,7 @@ deployment leaves nothing.
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -133,17 +134,19 @@ def _release(cluster: Clients, order: AppOrder, plan: AppPlan) -> Steps[Progress
     """Add to the modules what `plan` needs, and take all nodes to the release. Return the last step, unyielded."""
     yield from change_modules(cluster, plan.before_files)
     if not plan.has_release:
-        yield from _clear_folder(cluster, order.name)
+        path = str(layout.folder(order.name))
+        yield Progress("folder", f"making the user {layout.user(order.name)} and {path} on all nodes")
+        yield from clear_folder(cluster, order.name, path)
     paths, owner = [str(layout.folder(order.name))], layout.user(order.name)
     is_rollback = order.release.action == "rollback"
     steps = run_release_order(cluster, replace(order.release, paths=paths, owner="" if is_rollback else owner))
-    last = yield from _without_last(steps)
+    last = yield from without_last(steps)
     if plan.is_new and any(worker.instances is Instances.ONE for worker in plan.app.workers):
         yield from _await_workers(cluster, order.name)
     return last
 
 
-def _without_last(steps: Steps[None]) -> Steps[Progress]:
+def without_last(steps: Steps[None]) -> Steps[Progress]:
     """Yield `steps` except the one that has the outcome, and return that. An interrupt is passed on to `steps`."""
     last = Progress("done", "")
     interrupt: BaseException | None = None
@@ -162,10 +165,11 @@ def _without_last(steps: Steps[None]) -> Steps[Progress]:
             interrupt = error
 
 
-def _clear_folder(cluster: Clients, name: str) -> Steps[None]:
-    """Give the shared path of the application `name` an empty version, and wait until each living node has it."""
-    path = str(layout.folder(name))
-    yield Progress("folder", f"making the user {layout.user(name)} and {path} on all nodes")
+def clear_folder(cluster: Clients, name: str, path: str, only: Collection[str] = ()) -> Steps[None]:
+    """Give the shared `path` of the application `name` an empty version, and wait until each living node has it.
+
+    With `only`, just this node and those count.
+    """
     steps = run(sync(cluster, "clear", [path], accept=["stale"], note="empty, before the first release"))
     version = steps[-1]["values"]["version"]
     causes: dict[str | None, str] = {}
@@ -178,7 +182,7 @@ def _clear_folder(cluster: Clients, name: str) -> Steps[None]:
                 return (shared_path["version"], shared_path["state"]) == (version, "current")
         return False
 
-    for node in living_nodes(cluster):
+    for node in (node for node in living_nodes(cluster) if node is None or not only or node in only):
         if not (yield from wait(partial(has_folder, node), _FOLDER_S, what=f"{path} on {node or 'this node'}")):
             values = {"node": node or "this node", "cause": causes.get(node, "")}
             raise findings.APPLICATION_NOT_EVERYWHERE.error(application=name, within_s=_FOLDER_S, **values)

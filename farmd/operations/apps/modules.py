@@ -26,10 +26,10 @@ _GONE_S = 60.0
 _PROXY_S = 30.0
 
 
-def change_modules(cluster: Clients, texts: Mapping[str, str]) -> Steps[None]:
+def change_modules(cluster: Clients, texts: Mapping[str, str], **first_data: str) -> Steps[None]:
     """Give modules the module.toml `texts`, and wait until each living node uses them. Safe to repeat.
 
-    A module with an empty text is stopped and removed.
+    A module with an empty text is stopped and removed. `first_data` are `data_of` and `data_on`, for a new mirror.
     """
     present = module_texts(cluster)
     if not (changes := {module: text for module, text in texts.items() if text != present.get(module, "")}):
@@ -41,7 +41,7 @@ def change_modules(cluster: Clients, texts: Mapping[str, str]) -> Steps[None]:
         by_verb.setdefault("removing" if not text else "changing" if module in present else "adding", []).append(module)
     words = (f"{verb} the module{'s' * (len(names) > 1)} {listed(names)}" for verb, names in by_verb.items())
     yield Progress("modules", ", and ".join(words), values={"modules": list(changes)})
-    revision = (yield from commit(cluster, module_tomls=changes)).data["revision"]
+    revision = (yield from commit(cluster, shows_difference=False, module_tomls=changes, **first_data)).data["revision"]
     for node in living_nodes(cluster):
         yield from wait_in_force(cluster.on(node), revision)
     for node in living_nodes(cluster):  # A proxy that does not follow is a finding of its own.

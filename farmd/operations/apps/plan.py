@@ -60,7 +60,7 @@ def plan_release(cluster: Clients, text: str, path: Path = Path(APP_FILE), vip: 
     both = app
     with suppress(ConfigError):  # There is no release, or an older farmd has accepted it.
         both = with_both(parse_app(old_text), app)
-    before_files = module_changes(both, modules, listening_ports()) | _proxy_change(cluster, app.name, modules, vip)
+    before_files = module_changes(both, modules, listening_ports()) | proxy_change(cluster, app.name, modules, vip)
     between = {name: module_text for name, module_text in modules.items() if name not in before_files}
     between |= {name: module_text for name, module_text in before_files.items() if module_text}
     plan = AppPlan(app, modules, before_files, module_changes(app, between), has_release=bool(old_text))
@@ -121,7 +121,7 @@ def _host_errors(app: AppConfig, modules: Mapping[str, str]) -> list[ValidationE
     return errors
 
 
-def _proxy_change(cluster: Clients, name: str, modules: Mapping[str, str], vip: str) -> dict[str, str]:
+def proxy_change(cluster: Clients, name: str, modules: Mapping[str, str], vip: str) -> dict[str, str]:
     """Return the proxy's module for the application `name` if none of `modules` is one; else nothing.
 
     It is at `vip`, or else at the cluster's only VIP that no single node owns. Raises FarmError.

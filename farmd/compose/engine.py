@@ -1,0 +1,198 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Talks to root's Docker or Podman. Both answer Docker's API on a socket, and both run Docker Compose."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import os
+import shutil
+import socket
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import closing, contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote, urlencode
+
+from farmd.base import programs
+from farmd.base.errors import reason
+
+PROJECT_LABEL = "com.docker.compose.project"
+SERVICE_LABEL = "com.docker.compose.service"
+FOLDER_LABEL = f"{PROJECT_LABEL}.working_dir"
+_ONE_OFF_LABEL = "com.docker.compose.oneoff"
+_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/snap/bin"
+_SOCKETS = {"docker": "/run/docker.sock", "podman": "/run/podman/podman.sock"}
+_UNITS = {"docker": "docker.service", "podman": "podman.socket"}
+_SERVERS = {"docker": "dockerd", "podman": "podman"}
+_ANSWER_S = 20.0
+_LONG_S = 1800.0
+"""An engine is silent while it packs or unpacks a large image."""
+_PIECE_BYTES = 1 << 18
+
+Described = Mapping[str, Any]
+"""A container, an image or a volume, as the engine's API describes it."""
+
+
+class EngineError(OSError):
+    """The engine has refused a request with the HTTP `status`."""
+
+    def __init__(self, status: int, text: str) -> None:
+        super().__init__(text)
+        self.status = status
+
+
+class _UnixConnection(http.client.HTTPConnection):
+    """An HTTP connection to the Unix socket `path`."""
+
+    def __init__(self, path: str, timeout_s: float | None) -> None:
+        super().__init__("localhost", timeout=timeout_s)
+        self._path = path
+
+    def connect(self) -> None:
+        """Connect to the socket. Raises OSError."""
+        self.sock = socket.socket(socket.AF_UNIX)
+        self.sock.settimeout(self.timeout)
+        self.sock.connect(self._path)
+
+
+class Engine:
+    """One engine on this node. Its methods block, and raise OSError."""
+
+    def __init__(self, name: str, answer_s: float = _ANSWER_S) -> None:
+        self.name = name
+        self._answer_s = answer_s
+
+    @property
+    def is_installed(self) -> bool:
+        """Whether the engine's server is on this node. Its client alone does not count."""
+        return shutil.which(_SERVERS[self.name], path=_PATH) is not None
+
+    @property
+    def compose_argv(self) -> list[str]:
+        """The command line that runs Docker Compose against this engine, with `environment`."""
+        return [shutil.which(self.name, path=_PATH) or self.name, "compose", "--ansi=never"]
+
+    @property
+    def environment(self) -> dict[str, str]:
+        """The variables for Compose. A person's own are left out: the other nodes would lack them."""
+        proxies = {key: value for key, value in os.environ.items() if key.lower().endswith("_proxy")}
+        host = f"unix://{_SOCKETS[self.name]}"
+        return {"PATH": _PATH, "HOME": "/root", "DOCKER_HOST": host, "PODMAN_COMPOSE_WARNING_LOGS": "false", **proxies}
+
+    def start(self) -> None:
+        """Have systemd start the engine, unless it answers."""
+        try:
+            self.ask("/version")
+        except OSError:
+            programs.run(["systemctl", "start", _UNITS[self.name]]).checked()
+
+    def ask(self, path: str, method: str = "GET", **query: object) -> Any:
+        """Make a request, and return its JSON answer; None if it has none."""
+        with self.stream(path, method, query, timeout_s=self._answer_s) as answer:
+            body = answer.read()
+        return json.loads(body) if body.strip() else None
+
+    def find(self, kind: str, name: str) -> Described | None:
+        """Describe the one of the `containers`, `images` or `volumes` that is called `name`; None if there is none."""
+        try:
+            described: Described = self.ask(f"/{kind}/{quote(name)}" + ("" if kind == "volumes" else "/json"))
+        except EngineError as error:
+            if error.status == http.client.NOT_FOUND:
+                return None
+            raise
+        return described
+
+    def containers(self, label: str, value: str) -> list[Described]:
+        """Describe the containers whose `label` has `value`, also stopped ones."""
+        listed = self.ask("/containers/json", all=1, filters=json.dumps({"label": [f"{label}={value}"]}))
+        return [container for item in listed if (container := self.find("containers", item["Id"]))]
+
+    def remove(self, container: Described, *, with_volumes: bool = False) -> None:
+        """Kill and remove `container`, unless it is gone. `with_volumes`: also its anonymous volumes."""
+        try:
+            self.ask(f"/containers/{container['Id']}", "DELETE", force=1, v=int(with_volumes))
+        except EngineError:
+            if self.find("containers", container["Id"]):
+                raise
+
+    def remove_networks(self, project: str) -> None:
+        """Remove the networks of the Compose `project` that no container uses."""
+        for network in self.ask("/networks", filters=json.dumps({"label": [f"{PROJECT_LABEL}={project}"]})):
+            with suppress(EngineError):
+                self.ask(f"/networks/{network['Id']}", "DELETE")
+
+    def tag(self, image: str, name: str) -> None:
+        """Give `image` the `name`, with which it stays on this node."""
+        repository, tag = split_image_name(name)
+        self.ask(f"/images/{quote(image)}/tag", "POST", repo=repository, tag=tag or "latest")
+
+    def download(self, path: str, /, **query: object) -> Iterator[bytes]:
+        """Yield the pieces of the archive at `path`."""
+        with self.stream(path, "GET", query) as answer:
+            yield from iter(partial(answer.read, _PIECE_BYTES), b"")
+
+    def load(self, archive: Iterable[bytes]) -> None:
+        """Load the images in the pieces of `archive`, with their names."""
+        with self.stream("/images/load", "POST", {"quiet": 1}, body=archive) as answer:
+            for line in answer:
+                if line.strip() and (failure := json.loads(line).get("error")):
+                    raise OSError(failure)
+
+    @contextmanager
+    def stream(
+        self,
+        path: str,
+        method: str,
+        query: Mapping[str, object],
+        *,
+        body: Iterable[bytes] | bytes | None = None,
+        timeout_s: float | None = _LONG_S,
+    ) -> Iterator[http.client.HTTPResponse]:
+        """Make a request, and yield its answer unread. A `body` of bytes is JSON, and any other is an archive."""
+        headers = {"Content-Type": "application/json" if isinstance(body, bytes) else "application/x-tar"}
+        with closing(_UnixConnection(_SOCKETS[self.name], timeout_s)) as connection:
+            try:
+                self._connect(connection)
+                connection.request(method, f"{path}?{urlencode(query)}", body, headers if body else {})
+                answer = connection.getresponse()
+                if answer.status >= http.client.BAD_REQUEST:
+                    raise EngineError(answer.status, _message(answer.read()))
+                yield answer
+            except (http.client.HTTPException, json.JSONDecodeError) as error:
+                raise OSError(f"{self.name} has broken off its answer") from error
+
+    def _connect(self, connection: _UnixConnection) -> None:
+        """Open `connection`. Podman has no daemon, so its socket is started if need be."""
+        try:
+            if self.name == "podman" and not Path(_SOCKETS[self.name]).exists():
+                programs.run(["systemctl", "start", _UNITS[self.name]], self._answer_s)
+            connection.connect()
+        except OSError as error:
+            raise OSError(f"{_SOCKETS[self.name]}: {reason(error)}") from error
+
+
+def split_image_name(name: str) -> tuple[str, str]:
+    """Split an image's `name` into its repository and its tag, which may be "". A digest is left out."""
+    name = name.partition("@")[0]
+    repository, _, tag = name.rpartition(":")
+    return (repository, tag) if repository and "/" not in tag else (name, "")
+
+
+def service_of(container: Described) -> str:
+    """Return the Compose service of `container`; "" for one that `compose run` has made."""
+    labels = container["Config"]["Labels"]
+    return "" if labels.get(_ONE_OFF_LABEL) == "True" else str(labels.get(SERVICE_LABEL, ""))
+
+
+def name_of(container: Described) -> str:
+    """Return the name of `container`, without Docker's leading slash."""
+    return str(container["Name"]).removeprefix("/")
+
+
+def _message(body: bytes) -> str:
+    """Return the cause in the `body` of a refusal."""
+    with suppress(ValueError, KeyError, TypeError):
+        return str(json.loads(body)["message"])
+    return body.decode(errors="replace").strip()[:200]

@@ -1,0 +1,241 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The main process of the unit `farm-compose@NAME`: starts a stack's containers, watches them, and stops them.
+
+The containers exist only while it runs. Its functions raise OSError.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import socket
+import subprocess
+import threading
+import time
+from collections.abc import Iterable
+from contextlib import suppress
+
+from farmd.base.terminal import printable_line
+from farmd.compose import data, node_files, override
+from farmd.compose.engine import FOLDER_LABEL, PROJECT_LABEL, Described, Engine, service_of
+from farmd.compose.images import lacking_images
+from farmd.compose.node_files import StackSettings, StackState
+from farmd.compose.stack import Stack
+from farmd.compose.watch import ContainerSeen, StackWatch
+from farmd.config import stacks
+
+_SOON_S, _BUSY_S, _CALM_S = 0.1, 0.5, 10.0
+_EAGER_S = 10.0
+"""For so long after a change, a container that is awaited is looked at every `_SOON_S`."""
+_KNOCK_S = 0.2
+_EVENTS = ("die", "died", "start", "destroy", "remove", "health_status")
+
+
+class _Stop(BaseException):
+    """systemd has asked the unit to stop."""
+
+
+class StackRunner:
+    """Runs the live release of the stack `name`."""
+
+    def __init__(self, name: str, stack: Stack, settings: StackSettings) -> None:
+        self._name = name
+        self._stack = stack
+        self._settings = settings
+        self._engine = Engine(settings.compose.engine)
+        self._watch = StackWatch(stack)
+        self._state = StackState(stack.made_ns, awaited="its containers are starting")
+        self._news = threading.Event()
+        self._has_engine_restarted = False
+        self._listening: set[tuple[str, str]] = set()
+        """The runs of containers that have taken a connection."""
+        self._logs: subprocess.Popen[bytes] | None = None
+        folder = stacks.run_folder(name)
+        self._files = (folder / "compose.json", folder / "override.yaml")
+
+    def run(self) -> None:
+        """Run the containers until SIGTERM comes, and stop them in order. Raises OSError if they do not come up."""
+
+        def stop(*_: object) -> None:
+            """Leave whatever the runner is doing."""
+            signal.signal(signal.SIGTERM, signal.SIG_IGN)
+            raise _Stop
+
+        node_files.save(self._state, node_files.state_file(self._name))
+        self._files[0].write_text(override.config_text(self._stack))
+        self._files[1].write_text(override.override_text(self._name, self._stack, self._settings))
+        try:
+            signal.signal(signal.SIGTERM, stop)
+            self._prepare()
+            self._start_containers()
+            _notify_ready()
+            threading.Thread(target=self._follow_events, daemon=True).start()
+            self._keep_watching()
+        except _Stop:
+            self._compose("stop")
+        except OSError:
+            if self._logs is None:  # The containers are about to be removed.
+                subprocess.run(self._argv("logs", "--tail=15"), env=self._engine.environment, check=False)
+            raise
+
+    def _prepare(self) -> None:
+        """Clear the node of earlier and of stray containers, and make what the containers mount."""
+        self._engine.start()
+        if lacking := lacking_images(self._engine, self._name, self._stack):
+            raise OSError(f"this node lacks the image {self._stack.images[lacking[0]].name}")
+        remove_containers(self._engine, self._name)
+        if strays := stray_containers(self._engine, self._name, self._settings.compose):
+            for container in strays:  # They have the ports, and perhaps the names.
+                with suppress(OSError):
+                    self._engine.ask(
+                        f"/containers/{container['Id']}/stop", "POST", t=1 if self._stack.is_mirrored else 10
+                    )
+                self._engine.remove(container)
+            self._engine.remove_networks(self._settings.compose.project)
+        data.make_missing(self._engine, self._name, self._stack)
+
+    def _start_containers(self) -> None:
+        """Have Compose start the containers that do not run, in the order of their dependencies."""
+        if failure := self._compose("up", "--detach", "--no-build", *self._stack.services):
+            raise OSError(failure)
+
+    def _keep_watching(self) -> None:
+        """Keep the state file true, and restart containers. Raises OSError if they fail before they have settled."""
+        has_settled = False
+        changed_s = time.monotonic()
+        since = "0"
+        while True:
+            self._news.clear()
+            before = self._state
+            with suppress(OSError):  # An engine that does not answer says nothing about the containers.
+                self._look()
+            if self._state != before:
+                changed_s = time.monotonic()
+                node_files.save(self._state, node_files.state_file(self._name))
+            if self._state.failure and not has_settled:
+                raise OSError(self._state.failure)
+            has_settled |= self._state.is_settled
+            is_eager = self._state.awaited and time.monotonic() - changed_s < _EAGER_S
+            if not is_eager and (self._logs is None or self._logs.poll() is not None):
+                argv = self._argv("logs", "--follow", f"--since={since}")
+                self._logs, since = subprocess.Popen(argv, env=self._engine.environment), "1s"
+            is_calm = self._state.is_settled and self._watch.is_calm and not self._state.awaited
+            self._news.wait(_SOON_S if is_eager else _CALM_S if is_calm else _BUSY_S)
+
+    def _look(self) -> None:
+        """Judge the containers as they are now, and start those whose restart is due."""
+        containers = self._engine.containers(PROJECT_LABEL, stacks.project(self._name))
+        containers = [container for container in containers if service_of(container) in self._stack.images]
+        if self._has_engine_restarted:
+            self._has_engine_restarted = False
+            if not any(container["State"]["Running"] for container in containers):
+                self._start_containers()
+                self._news.set()
+                return
+        self._state, to_start = self._watch.poll(time.monotonic(), list(map(self._seen, containers)))
+        for container_id in to_start:
+            self._engine.ask(f"/containers/{container_id}/start", "POST")
+
+    def _seen(self, container: Described) -> ContainerSeen:
+        """Return what the watch needs to know of `container`."""
+        state, service = container["State"], service_of(container)
+        health = state.get("Health") or {}
+        probes = health.get("Log") or [{"Output": ""}]
+        ports = override.open_ports(self._stack, self._settings)
+        targets = [port.target for port in ports if (port.service, port.protocol) == (service, "tcp")]
+        run = (container["Id"], state["StartedAt"])
+        if targets and state["Running"] and run not in self._listening and _listens(container, targets):
+            self._listening.add(run)
+        return ContainerSeen(
+            id=container["Id"],
+            service=service,
+            started=state["StartedAt"],
+            is_running=state["Running"],
+            exit_code=state["ExitCode"],
+            health=health.get("Status", ""),
+            health_output=printable_line(probes[-1]["Output"].strip()[-200:]),
+            listens=(state["Running"] and run in self._listening) if targets else None,
+        )
+
+    def _follow_events(self) -> None:
+        """Wake the watch at each of the engine's events about the containers, and when the engine has gone."""
+        label = f"{PROJECT_LABEL}={stacks.project(self._name)}"
+        filters = json.dumps({"type": ["container"], "label": [label], "event": _EVENTS})
+        while True:
+            with (
+                suppress(OSError),
+                self._engine.stream("/events", "GET", {"filters": filters}, timeout_s=None) as lines,
+            ):
+                self._news.set()
+                for _ in lines:
+                    self._news.set()
+            self._has_engine_restarted = True
+            self._news.set()
+            time.sleep(1)
+
+    def _argv(self, *words: str) -> list[str]:
+        """Return the command line of Compose for the stack, ending in `words`."""
+        folder = stacks.release_folder(self._name) / stacks.PROJECT_FOLDER
+        options = [f"--project-name={stacks.project(self._name)}", f"--project-directory={folder}"]
+        return [*self._engine.compose_argv, *options, *(f"--file={file}" for file in self._files), *words]
+
+    def _compose(self, *words: str) -> str:
+        """Run Compose with `words`, and return the cause of its failure, or ""."""
+        pipe = subprocess.PIPE
+        argv, environment = self._argv(*words), self._engine.environment
+        with subprocess.Popen(argv, env=environment, stderr=pipe, start_new_session=True) as process:
+            try:
+                errors = process.communicate()[1].decode(errors="replace")
+            except _Stop:
+                os.killpg(process.pid, signal.SIGKILL)  # The engine's client has started Compose as a child.
+                raise
+        return compose_failure(errors) if process.returncode else ""
+
+
+def compose_failure(errors: str) -> str:
+    """Return the cause in what a failed Compose has written to stderr. `podman compose` adds a line of its own."""
+    lines = [line.strip() for line in errors.splitlines() if line.strip() and not line.startswith("Error: executing ")]
+    return printable_line(lines[-1]) if lines else "Compose has failed"
+
+
+def stray_containers(engine: Engine, name: str, compose: stacks.ComposeSettings) -> list[Described]:
+    """Return the containers that a person's Compose has made for the services of the stack `name`."""
+    folder = stacks.release_folder(name) / stacks.PROJECT_FOLDER
+    strays = {}
+    for container in (
+        *engine.containers(PROJECT_LABEL, compose.project),
+        *engine.containers(FOLDER_LABEL, str(folder)),
+    ):
+        is_own = container["Config"]["Labels"][PROJECT_LABEL] == stacks.project(name)
+        service = service_of(container)
+        if service and not is_own and (service in compose.services or not compose.services):
+            strays[container["Id"]] = container
+    return list(strays.values())
+
+
+def remove_containers(engine: Engine, name: str) -> None:
+    """Remove the containers of the stack `name` with their anonymous volumes, and its networks."""
+    for container in engine.containers(PROJECT_LABEL, stacks.project(name)):
+        engine.remove(container, with_volumes=True)
+    engine.remove_networks(stacks.project(name))
+
+
+def _listens(container: Described, ports: Iterable[int]) -> bool:
+    """Return whether `container` takes a connection at one of `ports`; True if it has no address of its own.
+
+    The node's port would not tell: the engine's proxy accepts there for a container that does not.
+    """
+    networks = (container["NetworkSettings"].get("Networks") or {}).values()
+    if not (address := next((network["IPAddress"] for network in networks if network.get("IPAddress")), "")):
+        return True
+    for port in ports:
+        with suppress(OSError), socket.create_connection((address, port), _KNOCK_S):
+            return True
+    return False
+
+
+def _notify_ready() -> None:
+    """Tell systemd that the unit has started."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as channel:
+        channel.sendto(b"READY=1", os.environ["NOTIFY_SOCKET"].replace("@", "\0", 1))

@@ -1,0 +1,198 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A release of a stack: what `compose config` has printed, and the ID of each image. Pure.
+
+The release's `stack.json` holds it. Nodes never read the user's Compose files, so all run the same.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from pathlib import PurePath
+from typing import Any
+
+from farmd.config import stacks
+
+Mount = Mapping[str, Any]
+"""An item of a service's `volumes`, in Compose's long form."""
+
+_REMOTE_TYPES = ("nfs", "nfs4", "cifs", "tmpfs")
+
+
+@dataclass(frozen=True, slots=True)
+class StackImage:
+    """The image of a service."""
+
+    name: str
+    """As the Compose file has it. It may mean another image by now."""
+    id: str
+    volumes: list[str] = field(default_factory=list)
+    tcp_ports: list[int] = field(default_factory=list)
+    """`volumes` and `tcp_ports` are those that the image declares."""
+
+
+@dataclass(frozen=True, slots=True)
+class PublishedPort:
+    """A port of the node that leads to the port `target` of a container."""
+
+    service: str
+    port: int
+    target: int
+    protocol: str = "tcp"
+
+
+@dataclass(frozen=True, slots=True)
+class DataMount:
+    """A mount whose files are in the mirror, at the relative path `place`."""
+
+    service: str
+    mount: Mount
+    place: str
+
+    @property
+    def target(self) -> str:
+        """The path in the container."""
+        return str(PurePath(self.mount["target"]))
+
+    @property
+    def is_anonymous(self) -> bool:
+        """Whether it is a volume without a name."""
+        return not self.mount.get("source")
+
+    @property
+    def title(self) -> str:
+        """Its name for people."""
+        if self.is_anonymous:
+            return f"the anonymous volume {self.target} of {self.service}"
+        return f"the volume {self.mount['source']}" if self.mount["type"] == "volume" else str(self.mount["source"])
+
+
+@dataclass(frozen=True, slots=True)
+class Stack:
+    """A release. Paths in `config` and in the lists of binds are absolute, as they were when `folder` was read."""
+
+    folder: str
+    config: dict[str, Any]
+    images: dict[str, StackImage]
+    """By service. It has only those that the module runs."""
+    home: str = ""
+    """The folder to which a removal gives the data back."""
+    is_mirrored: bool = False
+    data_binds: list[str] = field(default_factory=list)
+    """The sources of the bind mounts that go into the mirror."""
+    files_digest: str = ""
+    """Of the files in `folder` that containers get."""
+    made_ns: int = 0
+    """Tells one release from another."""
+
+    @property
+    def services(self) -> dict[str, Any]:
+        """The settings of the services that the module runs, by name."""
+        return {name: self.config["services"][name] for name in self.images}
+
+    @property
+    def other_services(self) -> dict[str, Any]:
+        """The settings of the file's other services, by name."""
+        return {name: service for name, service in self.config["services"].items() if name not in self.images}
+
+    @property
+    def digest(self) -> str:
+        """A checksum of all that the containers get. It does not depend on where the folder lay."""
+        services = {name: {**service, "build": None} for name, service in self.services.items()}
+        declared = [self.config.get(key) for key in ("networks", "volumes", "secrets", "configs")]
+        images = {service: image.id for service, image in self.images.items()}
+        text = json.dumps([services, declared, images, self.private_ports(), self.files_digest], default=str)
+        return hashlib.sha256(text.replace(json.dumps(self.folder)[:-1], '"').encode()).hexdigest()
+
+    def published_ports(self) -> list[PublishedPort]:
+        """Return the ports that the services publish to clients. Those on loopback, or without a number, are not."""
+        ports = []
+        for name, service in self.services.items():
+            for port in service.get("ports", ()):
+                if str(port.get("published", "")).isdecimal() and not is_loopback(port.get("host_ip", "")):
+                    ports.append(PublishedPort(name, int(port["published"]), port["target"], port["protocol"]))
+        return list(dict.fromkeys(ports))
+
+    def private_ports(self) -> list[PublishedPort]:
+        """Return the unpublished TCP ports at which the file's other services may need the module's."""
+        others = self.other_services.values()
+        needed = {name for service in others for name in service.get("depends_on", ())}
+        published = self.published_ports()
+        ports = []
+        for name, service in self.services.items():
+            # A file need not say who uses its database.
+            if name in needed or (others and self.is_mirrored):
+                numbers = {*self.images[name].tcp_ports, *_declared_tcp_ports(service)}
+                numbers -= {port.port for port in published if port.protocol == "tcp"}
+                ports += [PublishedPort(name, number, number) for number in sorted(numbers)]
+        return ports
+
+    def mounts(self, service: str) -> list[Mount]:
+        """Return the mounts of `service`, with an anonymous volume for each that only its image declares."""
+        settings = self.config["services"][service]
+        mounts: list[Mount] = list(settings.get("volumes", ()))
+        taken = {PurePath(mount["target"]) for mount in mounts}
+        taken.update(PurePath(entry.partition(":")[0]) for entry in settings.get("tmpfs", ()))
+        if service in self.images and not settings.get("volumes_from"):
+            targets = self.images[service].volumes
+            mounts += [{"type": "volume", "target": target} for target in targets if PurePath(target) not in taken]
+        return mounts
+
+    def data_mounts(self) -> list[DataMount]:
+        """Return the mounts whose files are in the mirror; none if the stack runs on all nodes."""
+        mounts = []
+        for service in self.images if self.is_mirrored else ():
+            for mount in self.mounts(service):
+                if place := self._place_of(service, mount):
+                    mounts.append(DataMount(service, mount, place))
+        return mounts
+
+    def _place_of(self, service: str, mount: Mount) -> str:
+        """Return where below the mirror's folder `mount` of `service` has its files; "" if they are not mirrored."""
+        source = mount.get("source", "")
+        if mount["type"] == "volume" and not source:
+            return f"anonymous/{service}/{str(PurePath(mount['target'])).strip('/').replace('/', '-')}"
+        if mount["type"] == "volume" and not self.is_remote_volume(source):
+            return str(PurePath("volumes", source, mount.get("volume", {}).get("subpath", "")))
+        if mount["type"] == "bind" and any(map(PurePath(source).is_relative_to, self.data_binds)):
+            inner = self.in_folder(source)
+            return f"host{source}" if inner is None else str(stacks.PROJECT_FOLDER / inner)
+        return ""
+
+    def is_remote_volume(self, name: str) -> bool:
+        """Return whether the volume `name` is on a file server or in memory, and so on no node's disk."""
+        return self.config["volumes"][name].get("driver_opts", {}).get("type") in _REMOTE_TYPES
+
+    def in_folder(self, path: str) -> PurePath | None:
+        """Return `path` relative to the project's folder; None if it lies outside."""
+        return PurePath(path).relative_to(self.folder) if PurePath(path).is_relative_to(self.folder) else None
+
+    def given_paths(self) -> Iterator[str]:
+        """Yield the node's paths that the containers get outside the mirror: bind mounts, secrets and configs."""
+        for name, service in self.services.items():
+            for mount in self.mounts(name):
+                if mount["type"] == "bind" and not self._place_of(name, mount):
+                    yield mount["source"]
+            for kind in ("secrets", "configs"):
+                for use in service.get(kind, ()):
+                    if file := self.config[kind][use["source"]].get("file"):
+                        yield file
+
+    def pinned_name(self, module: str, service: str) -> str:
+        """Return the name under which each node of `module` keeps the image of `service`."""
+        return f"{stacks.image_repository(module)}:{self.images[service].id.removeprefix('sha256:')}"
+
+
+def is_loopback(address: str) -> bool:
+    """Return whether the `host_ip` of a port is one that only its node reaches."""
+    return address.startswith("127.") or address == "::1"
+
+
+def _declared_tcp_ports(service: Mapping[str, Any]) -> Iterator[int]:
+    """Yield the single TCP ports in the container that the `expose` and `ports` of `service` name."""
+    for entry in service.get("expose", ()):
+        if (number := str(entry).removesuffix("/tcp")).isdecimal():
+            yield int(number)
+    yield from (port["target"] for port in service.get("ports", ()) if port["protocol"] == "tcp")

@@ -1,0 +1,142 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Prepares this node for its stacks, says what would keep one from starting, and removes what a former one has left."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import sys
+from contextlib import suppress
+from typing import cast
+
+from farmd.base import programs
+from farmd.base.errors import FarmError, reason_and_file
+from farmd.base.net.codec import to_json
+from farmd.compose import node_files
+from farmd.compose.engine import PROJECT_LABEL, Engine, name_of
+from farmd.compose.guard import guard_rules
+from farmd.compose.images import lacking_images
+from farmd.compose.runner import stray_containers
+from farmd.config import stacks
+from farmd.config.farm.values import FarmConfig
+from farmd.config.module.values import ModuleConfig
+from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
+from farmd.daemon.runtime.routes import ApiRoute
+from farmd.findings.catalogue import stacks as findings
+from farmd.findings.finding import Finding
+from farmd.host import systemd, writes
+from farmd.model.cluster.nodes import Role
+from farmd.model.containers import ContainerNeeds, LackingData
+
+_AGAIN_S, _OPEN_S = 15.0, 3.0
+_STOP_S = 3700.0
+_NFT_S = 10.0
+
+
+class ComposeStacks(Controller):
+    """Looks after the modules with a `[compose]` table. farmd restarts when those change."""
+
+    name = "stacks"
+
+    def __init__(self, config: FarmConfig, emit: EmitEvent) -> None:
+        super().__init__(emit)
+        self.routes = (ApiRoute("/v1/container-needs", "ContainerNeeds", _lacking, "POST", is_command=False),)
+        self._config = config
+        self._me = config.me.name
+        modules = config.modules if config.me.role is Role.NODE else ()
+        self._modules = [module for module in modules if module.compose and module.is_on(self._me)]
+
+    async def step(self) -> StepResult:
+        """Write each stack's settings, ask its engine about images and containers, and remove former stacks."""
+        if not systemd.present():
+            return StepResult(again_s=UNTIL_WOKEN)
+        found = []
+        for module in self._modules:
+            try:
+                await asyncio.to_thread(self._set_up, module)
+            except OSError as error:
+                cause = reason_and_file(error)
+                found.append(findings.STACK_NOT_SET_UP(module=module.name, node=self._me, cause=cause))
+        for module in self._modules:
+            found += await self._examine(module)
+        former = sorted(await asyncio.to_thread(_stacks_here) - {module.name for module in self._modules})
+        for name in former:
+            if cause := await self._remove(name):
+                found.append(findings.STACK_LEFT_OVER(stack=name, node=self._me, cause=cause))
+        # After a removal, too: the sync agent may have made the folder again before it got its new settings.
+        again_s = _OPEN_S if found else _AGAIN_S if self._modules or former else UNTIL_WOKEN
+        return StepResult(found, again_s=again_s)
+
+    def _set_up(self, module: ModuleConfig) -> None:
+        """Guard the private ports of `module`, and then write the settings for its unit. Raises OSError."""
+        assert module.compose is not None
+        if module.compose.private_ports:
+            self._write_guard()  # Each time: a reload of the firewall removes it.
+        hosts: dict[str, str] = {}
+        for other in self._config.modules:
+            if other.compose and other.compose.project == module.compose.project and other.vips:
+                hosts |= dict.fromkeys(other.compose.services, str(other.vips[0]))
+        site_port = module.site.port if module.site else 0
+        settings = node_files.StackSettings(module.compose, list(map(str, module.vips)), hosts, site_port)
+        if node_files.load_settings(module.name) != settings:
+            stacks.settings_file(module.name).parent.mkdir(exist_ok=True)
+            node_files.save(settings, stacks.settings_file(module.name))
+
+    def _write_guard(self) -> None:
+        """Replace the rules for the private ports of all stacks on this node. Raises OSError."""
+        endpoints = []
+        for module in self._modules:
+            assert module.compose is not None
+            endpoints += [(vip, port) for vip in module.vips for port in module.compose.private_ports]
+        nodes = [address for node in self._config.nodes for address in node.addresses]
+        programs.run(["nft", "--file", "-"], _NFT_S, stdin=guard_rules(endpoints, nodes).encode()).checked()
+
+    async def _examine(self, module: ModuleConfig) -> list[Finding]:
+        """Return what would keep `module` from starting here, and remove containers that have outlived its unit."""
+        assert module.compose is not None
+        name, engine = module.name, Engine(module.compose.engine)
+        about = {"module": name, "node": self._me}
+        found = []
+        try:
+            # Listed first: a container that is older than the moment at which its unit rests is no new start's.
+            own = await asyncio.to_thread(engine.containers, PROJECT_LABEL, stacks.project(name))
+            if own and not await asyncio.to_thread(stacks.run_folder(name).exists):
+                for container in own:
+                    await asyncio.to_thread(engine.remove, container, with_volumes=True)
+            if (stack := await asyncio.to_thread(node_files.load_stack, name)) is None:
+                return []
+            if lacking := await asyncio.to_thread(lacking_images, engine, name, stack):
+                found.append(findings.IMAGE_MISSING(images=[stack.images[lack].name for lack in lacking], **about))
+            strays = await asyncio.to_thread(stray_containers, engine, name, module.compose)
+        except OSError as error:
+            return [findings.ENGINE_AWAY(engine=engine.name, cause=reason_and_file(error), **about)]
+        if running := sorted(name_of(container) for container in strays if container["State"]["Running"]):
+            found.append(findings.STRAY_CONTAINERS(containers=running, **about))
+        return found
+
+    async def _remove(self, name: str) -> str:
+        """Stop the former stack `name`, and remove all of it but its data. Return why that has failed, or ""."""
+        try:
+            await systemd.stop_and_forget(stacks.unit(name), _STOP_S)
+            argv = [sys.executable, "-I", "-m", "farmd.compose", "forget", name]
+            end = await systemd.run_unconfined(argv, f"farmd removes the stack {name}")
+        except FarmError as error:
+            return error.cause
+        with suppress(OSError):  # The node may have no nft, and then it has no rules.
+            await asyncio.to_thread(self._write_guard)
+        return end.failure
+
+
+async def _lacking(body: ContainerNeeds) -> LackingData:
+    """Return which of the named images and paths this node lacks, and whether its engine can be used."""
+    if body.engine not in stacks.ENGINES:
+        raise findings.STACK_USAGE.error(subject="engine", cause="it is not known", step="Name docker or podman")
+    try:
+        return cast(LackingData, await writes.ask("farmd.compose.needs", json.dumps(to_json(body))))
+    except TimeoutError:
+        return LackingData(engine_fault=f"{body.engine} does not answer", images=[], paths=[])
+
+
+def _stacks_here() -> set[str]:
+    """Return the names of the stacks of which this node has a release's folder."""
+    return {folder.parent.name for folder in stacks.ROOT.glob(f"*/{stacks.release_folder('').name}")}

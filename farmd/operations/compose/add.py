@@ -1,0 +1,181 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`module add compose DIR`: plans the module of a Compose folder, has the operator agree, and begins its deployment."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from ipaddress import ip_address
+from pathlib import Path
+
+from farmd.apps.account import listening_ports
+from farmd.apps.translation import free_site_port
+from farmd.base.errors import FarmError
+from farmd.base.phrases import listed
+from farmd.base.terminal import printable
+from farmd.compose import reading, review, translation
+from farmd.compose.override import HTTP_PORT
+from farmd.compose.reading import PlainProject
+from farmd.compose.stack import Stack
+from farmd.config import stacks
+from farmd.config.app.value_types import is_app_name
+from farmd.config.module.extend import with_affinity, with_data_settings
+from farmd.config.module.folder import load_modules
+from farmd.config.module.values import MIRROR_PORT
+from farmd.findings.catalogue import stacks as findings
+from farmd.findings.catalogue.usage import VIP_AMBIGUOUS, VIP_MISSING
+from farmd.model.rolling import APP_CHECK_S, ReleaseOrder
+from farmd.operations import archive, follower
+from farmd.operations.apps.plan import module_texts, proxy_change
+from farmd.operations.change import patient_client
+from farmd.operations.clients import Clients
+from farmd.operations.compose import release
+from farmd.operations.compose.deploy import KIND_NAME, StackOrder
+from farmd.operations.module_add import NewModule
+from farmd.operations.module_change import refuse_other_edits
+from farmd.operations.operator import Operator, plan_with_open_port
+from farmd.operations.progress import Progress, Steps, warnings_of
+
+_HTTPS_PORT = 443
+
+
+def add_stack(
+    cluster: Clients, config: Path, folder: Path, picked: Sequence[str], new: NewModule, operator: Operator
+) -> Steps[None]:
+    """Make a module of the `picked` services of the Compose file in `folder`, or of all. Raises FarmError.
+
+    `new` has the command's options, and `config` is the path of farm.toml. Until the operator has agreed, only images
+    are fetched.
+    """
+    wanted = new.wanted
+    _refuse_unfit_options(new)
+    vip = _vip(cluster, wanted.vip)
+    with release.reading_folder(folder):
+        project = PlainProject(reading.engine_for(folder), folder)
+    compose_config = yield from release.read_config(project)
+    project = replace(project, name=compose_config["name"])
+    stack = release.draft_stack(project, compose_config, picked, is_mirrored=bool(wanted.other))
+    texts = module_texts(cluster)
+    name = _module_name(new.name, project.name, picked)
+    if name in texts:
+        raise findings.STACK_EXISTS.error(module=name)
+    refuse_other_edits(cluster, config, name)
+    release.refuse_obstacles(stack, name, texts, [vip])
+    mirror = _plan_mirror(cluster, config, wanted.other, operator) if wanted.other else {}
+    release.require_nodes(cluster, project.engine.name, stack, [wanted.other] if wanted.other else ())
+    stack = yield from release.with_images(project, stack, None, is_first=True)
+    release.refuse_obstacles(stack, name, texts, [vip])  # Now with the ports and volumes of the images.
+
+    compose = stacks.ComposeSettings(project.name, project.engine.name, tuple(picked))
+    site = {"hosts": wanted.hosts, "port": _site_port(name, stack, texts, wanted.ports)} if wanted.hosts else {}
+    text = translation.with_private_ports(translation.module_text(name, compose, vip, mirror=mirror, site=site), stack)
+    ports = translation.served_ports(stack, text) | (set() if site else set(map(_parse_port, wanted.ports)))
+    text = with_affinity(translation.with_rules(text, (), ports), new.affinity)
+    changes = {name: with_data_settings(text, name, new.ack, new.backup)}
+    changes |= proxy_change(cluster, name, texts, vip) if site else {}
+    patient_client(cluster).compare_configuration(module_tomls=changes, ask_all=True)
+
+    yield Progress("plan", changes[name], kind="result")
+    for note in _notes(name, stack, wanted.other, has_clients=bool(ports or site)):
+        yield Progress("plan", printable(note), kind="remark")
+    if places := review.unshared_data(stack):
+        warning = (
+            f"each node would have its own {listed(places)}, and what is written there reaches no other. "
+            "For data that count, add the module with --with NODE"
+        )
+        yield from warnings_of("plan", [printable(warning)])
+    if not operator.yes:
+        operator.agree("Add this module?", default=not (wanted.other or places))
+    source = yield from release.write_release(stack, None)
+    try:
+        first = ReleaseOrder(source=source, is_unpacked=True, check_timeout_seconds=APP_CHECK_S, force=True)
+        deployment = follower.begin(cluster, KIND_NAME, StackOrder(name, replace(first, note=str(folder)), changes))
+    except FarmError:
+        archive.remove_unpacked(source)
+        raise
+    yield from follower.follow(cluster, deployment)
+    for module in changes:
+        operator.offer_module_ports(config, module)
+
+
+def _refuse_unfit_options(new: NewModule) -> None:
+    """Raise BadRequest for an option in `new` that means nothing for a Compose file."""
+    wanted = new.wanted
+    unfit = {"--directory": wanted.directories, "--image": wanted.image, "--to": wanted.to, "--set": new.macros}
+    unfit["--access-log"] = new.access_logs
+    for option in filter(unfit.get, unfit):
+        raise findings.STACK_USAGE.error(subject=option, cause="it is not for a Compose file", step="Leave it out")
+    if wanted.hosts and wanted.other:
+        cause = "the proxy sends requests only to modules that run on all nodes"
+        step = "Add the database with --service and --with, and then the other services with --host"
+        raise findings.STACK_USAGE.error(subject="--host", cause=cause, step=step)
+
+
+def _vip(cluster: Clients, given: str) -> str:
+    """Return the `given` VIP, or else the cluster's only one. Raises BadRequest."""
+    vips = [given] if given else cluster.client().status().data["vips"]
+    if len(vips) != 1:
+        raise (VIP_AMBIGUOUS if vips else VIP_MISSING).error(name="compose DIR")
+    try:
+        return str(ip_address(vips[0]))
+    except ValueError:
+        cause = f"{printable(given)!r} is not an IP address"
+        raise findings.STACK_USAGE.error(subject="--vip", cause=cause, step="Write one such as 192.0.2.100") from None
+
+
+def _module_name(given: str, project: str, picked: Sequence[str]) -> str:
+    """Return the `given` name of the module, or one from its `project` and its first service. Raises BadRequest."""
+    name = given or re.sub("[^a-z0-9]+", "-", "-".join([project, *picked[:1]]).lower()).strip("-")
+    if not is_app_name(name):
+        step = "With --name, give it up to 24 small letters, digits and dashes that begin with a letter"
+        raise findings.STACK_USAGE.error(subject=printable(name), cause="a stack cannot have this name", step=step)
+    return name
+
+
+def _plan_mirror(cluster: Clients, config: Path, other: str, operator: Operator) -> dict[str, object]:
+    """Return the keys of a new mirror between this node and `other`. Raises FarmError if it could not start."""
+    taken = {module.pair.port for module in load_modules(config) if module.pair} | set(listening_ports())
+    port = next(port for port in range(MIRROR_PORT, 65536) if port not in taken)
+    answer = plan_with_open_port(operator, lambda: patient_client(cluster).examine_mirror([], other, port))
+    operator.offer_mirror_port([answer.node, other], port)
+    return {"nodes": [answer.node, other], "mirror_port": port}
+
+
+def _site_port(name: str, stack: Stack, texts: Mapping[str, str], given: Sequence[str]) -> int:
+    """Return the node's port to which the proxy sends the requests for `stack`. `given` are the values of --port."""
+    published = sorted({port.port for port in stack.published_ports() if port.protocol == "tcp"})
+    candidates = [_parse_port(port)[0] for port in given] or ([HTTP_PORT] if HTTP_PORT in published else published)
+    if _HTTPS_PORT in published:
+        cause, step = f"the stack has port {_HTTPS_PORT} itself", "Leave --host out, and give it a VIP of its own"
+    elif len(candidates) != 1:
+        cause = f"the stack publishes {'several ports' if candidates else 'no port beyond loopback'}"
+        step = "Publish the port that speaks HTTP, and name it with --port"
+    else:
+        return free_site_port(name, texts, listening_ports()) if candidates == [HTTP_PORT] else candidates[0]
+    raise findings.STACK_USAGE.error(subject="--host", cause=cause, step=step)
+
+
+def _parse_port(text: str) -> translation.ServedPort:
+    """Parse a value of --port, such as `80` or `53/udp`. Raises BadRequest."""
+    if not (match := re.fullmatch(r"([0-9]{1,5})(?:/(tcp|udp))?", text)):
+        cause = f"{printable(text)!r} is not a port"
+        raise findings.STACK_USAGE.error(subject="--port", cause=cause, step="Write one such as 80 or 53/udp")
+    return int(match[1]), match[2] or "tcp"
+
+
+def _notes(name: str, stack: Stack, other: str, *, has_clients: bool) -> Iterator[str]:
+    """Yield what the operator should know of the module `name` for `stack`. `other` is its standby, or ""."""
+    services = listed(list(stack.services))
+    if other:
+        yield f"{services} will run on this node or on {other}, which gets the images from here"
+        if titles := list(dict.fromkeys(data.title for data in stack.data_mounts())):
+            yield f"farmd stops the stack, and copies {listed(titles)} into the mirror. The originals stay"
+    else:
+        yield f"{services} will run on all nodes, which get the folder and the images from here"
+    if private := stack.private_ports():
+        ports = listed([f"{port.service}:{port.port}" for port in private])
+        yield f"the file's other services reach {ports} at the VIP. Only the nodes may connect there"
+    if not has_clients:
+        yield "the stack publishes no port beyond loopback, so the VIP gets no rule. With a host's network, give --port"
+    yield f"from now on, update it with `farmctl deploy {stack.folder}`, and do not run `compose up` there"

@@ -1,0 +1,159 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Reads a user's Compose folder, gets its images, checks the nodes, and makes a release. No container is touched."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from farmd.apps.translation import module_values
+from farmd.base.errors import reason_and_file
+from farmd.base.phrases import listed
+from farmd.base.terminal import printable
+from farmd.compose import reading, review
+from farmd.compose.engine import service_of
+from farmd.compose.images import stack_image
+from farmd.compose.reading import PlainProject
+from farmd.compose.stack import Stack, StackImage
+from farmd.compose.translation import compose_settings
+from farmd.config import stacks
+from farmd.findings.catalogue import stacks as findings
+from farmd.model.cluster.nodes import SILENT
+from farmd.model.containers import ContainerNeeds
+from farmd.operations import archive
+from farmd.operations.clients import Clients
+from farmd.operations.module_change import nodes_of
+from farmd.operations.progress import Progress, Steps, slow_call, warnings_of
+
+
+def stack_modules(texts: Mapping[str, str]) -> dict[str, stacks.ComposeSettings]:
+    """Return the `[compose]` of each of the modules with these `texts` that has one."""
+    return {name: compose for name, text in texts.items() if (compose := compose_settings(module_values(text)))}
+
+
+@contextmanager
+def reading_folder(folder: Path) -> Iterator[None]:
+    """Turn an OSError in the block into the refusal that `folder` cannot be read."""
+    try:
+        yield
+    except OSError as error:
+        raise findings.COMPOSE_UNREAD.error(folder=folder, cause=printable(reason_and_file(error))) from error
+
+
+def read_config(project: PlainProject) -> Steps[dict[str, Any]]:
+    """Return the configuration of `project`, and yield Compose's warnings. Raises FarmError."""
+    try:
+        reading.require_compose(project.engine)
+    except OSError as error:
+        raise findings.COMPOSE_MISSING.error(node="this node", cause=reason_and_file(error)) from error
+    with reading_folder(project.folder):
+        config, warnings = project.read_config()
+    yield from warnings_of("compose", map(printable, warnings))
+    return config
+
+
+def draft_stack(project: PlainProject, config: dict[str, Any], picked: Sequence[str], *, is_mirrored: bool) -> Stack:
+    """Return the stack for the `picked` services of `config`, or for all, with images that are only named yet."""
+    known = config.get("services") or {}
+    if unknown := [service for service in picked if service not in known] or ([] if known else ["at all"]):
+        cause = printable(f"the Compose file has no service {listed(unknown)}")
+        step = f"Its services are {listed(sorted(known))}" if known else "Add one, or set COMPOSE_PROFILES in .env"
+        raise findings.STACK_USAGE.error(subject=project.folder, cause=cause, step=step)
+    images = {name: StackImage(known[name].get("image") or f"{config['name']}-{name}", "") for name in picked or known}
+    with reading_folder(project.folder):
+        data_binds = reading.data_binds(config, images, project.folder)
+    folder = str(project.folder)
+    return Stack(folder, config, images, folder, is_mirrored, data_binds, made_ns=time.time_ns())
+
+
+def refuse_obstacles(stack: Stack, name: str, texts: Mapping[str, str], vips: Collection[str]) -> None:
+    """Raise Refused with all that keeps the module `name` at `vips` from running `stack` beside the modules `texts`."""
+    elsewhere: set[str] = set()
+    for other, compose in stack_modules(texts).items():
+        if other != name and compose.project == stack.config["name"]:
+            elsewhere.update(compose.services or stack.config["services"])
+    if obstacles := review.obstacles(stack, vips, elsewhere):
+        lines = "".join(f"\n  - {printable(obstacle)}" for obstacle in obstacles)
+        raise findings.STACK_UNFIT.error(folder=stack.folder, obstacles=lines)
+
+
+def with_images(project: PlainProject, stack: Stack, earlier: Stack | None, *, is_first: bool) -> Steps[Stack]:
+    """Return `stack` with the ID of each image. Raises FarmError.
+
+    A release that `is_first` takes those that the project's containers run, so protecting it updates nothing. Any
+    other builds anew. An image that this node lacks by name is that of the `earlier` release, or is pulled.
+    """
+    images = {}
+    for service, settings in stack.services.items():
+        name = wanted = stack.images[service].name
+        before = earlier.images.get(service) if earlier else None
+        try:
+            containers = project.containers([service]) if is_first else []
+            running = [item["Image"] for item in containers if item["State"]["Running"] and service_of(item)]
+            is_here = project.engine.find("images", name) is not None
+            if running:
+                wanted = running[0]
+            elif "build" in settings and not (is_first and is_here):
+                yield Progress("build", f"building the image of {service}")
+                yield from slow_call(partial(project.compose, "build", service), f"the image of {service}")
+            elif not is_here and before and before.name == name and project.engine.find("images", before.id):
+                wanted = before.id
+            elif not is_here or settings.get("pull_policy") == "always":
+                yield Progress("pull", f"pulling {printable(name)}")
+                yield from slow_call(partial(project.compose, "pull", service), f"the image of {service}")
+            if (image := project.engine.find("images", wanted)) is None:
+                raise OSError(f"{project.engine.name} has no image {name}")
+        except OSError as error:
+            cause = printable(reason_and_file(error))
+            raise findings.STACK_IMAGE_UNAVAILABLE.error(service=service, cause=cause) from error
+        images[service] = stack_image(name, image)
+    with reading_folder(project.folder):
+        return replace(stack, images=images, files_digest=reading.files_digest(stack))
+
+
+def require_nodes(cluster: Clients, engine: str, stack: Stack, only: Collection[str]) -> None:
+    """Raise Refused if another node that is present lacks the `engine`, its Compose, or a path that `stack` mounts.
+
+    With `only`, just those nodes are asked.
+    """
+    needs = ContainerNeeds(engine, paths=reading.node_paths(stack), compose=True)
+    for member in nodes_of(cluster):
+        node = member["name"]
+        if member["self"] or member["state"] in SILENT or (only and node not in only):
+            continue
+        lacking = cluster.on(node).client().container_needs(needs).data
+        if cause := lacking["engine_fault"]:
+            raise findings.COMPOSE_MISSING.error(node=node, cause=cause)
+        if paths := lacking["paths"]:
+            raise findings.STACK_PATH_MISSING.error(node=node, paths=paths)
+
+
+def write_release(stack: Stack, earlier: Stack | None) -> Steps[str]:
+    """Copy the folder of `stack` into a release for `archive.remove_unpacked`, and return its path. Raises FarmError.
+
+    Data that the `earlier` release has mirrored are left out; without one, all are.
+    """
+    mirrored = {data.place for data in (earlier or stack).data_mounts()}
+    mirrored.update(_data_of_others(stack))
+    target = archive.make_private_folder() / "files"
+    try:
+        with reading_folder(Path(stack.folder)):
+            yield from slow_call(partial(reading.write_release, stack, target, mirrored), "the copy of the folder")
+    except BaseException:
+        archive.remove_unpacked(str(target))
+        raise
+    return str(target)
+
+
+def _data_of_others(stack: Stack) -> Iterator[str]:
+    """Yield the places of the project's folders that only the services of other modules mount, and may write."""
+    own = [Path(path) for path in (*stack.given_paths(), *stack.data_binds)]
+    for source in reading.data_binds(stack.config, stack.other_services, Path(stack.folder)):
+        inner = stack.in_folder(source)
+        if inner is not None and not any(path.is_relative_to(source) for path in own):
+            yield str(stacks.PROJECT_FOLDER / inner)

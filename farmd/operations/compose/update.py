@@ -1,0 +1,118 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`farmctl deploy` for a Compose folder: makes a release for each of its modules, and deploys those that differ."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from pathlib import Path
+
+from farmd.apps.translation import module_values
+from farmd.base.errors import FarmError
+from farmd.base.phrases import listed
+from farmd.base.terminal import printable
+from farmd.compose import reading, review
+from farmd.compose.engine import Engine
+from farmd.compose.reading import PlainProject
+from farmd.compose.stack import Stack, StackImage
+from farmd.config import stacks
+from farmd.findings.catalogue import stacks as findings
+from farmd.model.rolling import ReleaseOrder
+from farmd.operations import archive, follower
+from farmd.operations.apps.plan import module_texts
+from farmd.operations.apps.working_copy import commit_note
+from farmd.operations.clients import Clients
+from farmd.operations.compose import release
+from farmd.operations.compose.deploy import KIND_NAME, StackOrder, released_stack, require_holder, restart_notice
+from farmd.operations.operator import Operator
+from farmd.operations.progress import Progress, Steps, done, warnings_of
+
+
+def update_stacks(
+    cluster: Clients, order: ReleaseOrder, module: str, operator: Operator, *, dry_run: bool
+) -> Steps[None]:
+    """Deploy the Compose folder `order.source` to `module`, or else to each module of its project. Raises FarmError.
+
+    All releases are made first, and a database's goes first. With `dry_run`, only say what would change.
+    """
+    folder, texts = Path(order.source), module_texts(cluster)
+    modules = release.stack_modules(texts)
+    if module:
+        project = PlainProject(Engine(modules[module].engine), folder, modules[module].project)
+    else:
+        project = PlainProject(Engine(next(iter(modules.values())).engine), folder)
+    config = yield from release.read_config(project)
+    names = [module] if module else [name for name, compose in modules.items() if compose.project == config["name"]]
+    if not names:
+        raise findings.NO_SUCH_STACK.error(subject=f"{folder}, whose project is {config['name']}")
+    values = {name: module_values(texts[name]) for name in names}
+    changed: dict[str, tuple[Stack, Stack | None]] = {}
+    for name in sorted(names, key=lambda name: values[name].get("mode") != "mirror"):
+        require_holder(cluster, name, texts[name])
+        project = PlainProject(Engine(modules[name].engine), folder, config["name"])
+        earlier = released_stack(cluster, name)
+        is_mirrored = values[name].get("mode") == "mirror"
+        stack = release.draft_stack(project, config, modules[name].services, is_mirrored=is_mirrored)
+        vips = [table["address"] for table in values[name].get("vip", ())]
+        release.refuse_obstacles(stack, name, texts, vips)
+        _refuse_lost_variables(name, folder)
+        release.require_nodes(cluster, project.engine.name, stack, values[name].get("nodes", ()))
+        stack = yield from release.with_images(project, stack, earlier, is_first=False)
+        stack = replace(stack, home=earlier.home if earlier else stack.home)
+        with release.reading_folder(folder):
+            yield from warnings_of("plan", map(printable, _warnings(stack, earlier)))
+        if earlier and earlier.digest == stack.digest:
+            yield Progress("unchanged", f"{name}: nothing that its containers get has changed", kind="remark")
+            continue
+        changed[name] = stack, earlier
+        yield Progress("plan", printable("\n".join(_differences(name, stack, earlier))), kind="remark")
+    restarted = [name for name, (stack, earlier) in changed.items() if stack.is_mirrored and earlier]
+    if dry_run or (operator.is_present and not operator.yes):
+        yield from map(restart_notice, restarted)
+    if dry_run or not changed:
+        yield done("nothing was changed")
+        return
+    if restarted and operator.is_present and not operator.yes:
+        operator.agree(f"Restart {listed(restarted)}?")
+    note = order.note or commit_note(folder)
+    for name, (stack, earlier) in changed.items():
+        source = yield from release.write_release(stack, earlier)
+        try:
+            wanted = StackOrder(name, replace(order, source=source, note=note, is_unpacked=True))
+            deployment = follower.begin(cluster, KIND_NAME, wanted)
+        except FarmError:
+            archive.remove_unpacked(source)
+            raise
+        yield from follower.follow(cluster, deployment)
+
+
+def _refuse_lost_variables(name: str, folder: Path) -> None:
+    """Raise BadRequest if the live release of the stack `name` has a `.env`, and `folder` has none."""
+    live = stacks.release_folder(name) / stacks.PROJECT_FOLDER / ".env"
+    if live.exists() and not (folder / live.name).exists():
+        cause = f"it has no .env, so {name} would lose its variables"
+        raise findings.STACK_USAGE.error(subject=folder, cause=cause, step=f"Copy {live}, or make an empty one")
+
+
+def _differences(name: str, stack: Stack, earlier: Stack | None) -> Iterator[str]:
+    """Yield the lines that say how `stack` differs from the `earlier` release of the module `name`."""
+    yield f"{name} gets a new release"
+    before: Mapping[str, StackImage] = earlier.images if earlier else {}
+    for service, image in stack.images.items():
+        if service not in before or before[service].id != image.id:
+            yield f"  {service}: the image {image.name} ({image.id.removeprefix('sha256:')[:12]})"
+    yield from (f"  {service} is removed" for service in before if service not in stack.images)
+
+
+def _warnings(stack: Stack, earlier: Stack | None) -> Iterator[str]:
+    """Yield what `stack` does to data that its owner may not expect after the `earlier` release. Raises OSError."""
+    if earlier is None:
+        return
+    places = {data.place for data in earlier.data_mounts()}
+    if titles := sorted({data.title for data in stack.data_mounts() if data.place not in places}):
+        yield f"{listed(titles)} is new in the mirror, and gets only the files of its image or of this folder"
+    if len(own := review.unshared_data(stack)) > len(review.unshared_data(earlier)):
+        yield f"each node has its own {listed(own)}, and what is written there reaches no other"
+    for folder in reading.changed_data_folders(stack, earlier.made_ns):
+        if any(data.mount.get("source") == str(folder) and data.place in places for data in stack.data_mounts()):
+            yield f"containers may write {folder}, so they use the mirror's copy. To deploy it, mount it with `:ro`"
