@@ -45,7 +45,6 @@ nav:
       - how-to/load-balancer.md
       - how-to/bgp.md
       - how-to/firewall.md
-      - how-to/nat.md
       - how-to/http3.md
       - how-to/tiebreaker.md
       - how-to/change-config.md

@@ -22,7 +22,7 @@ _NETWORK = (
 )
 _BALANCING = "sim/balancing/* metrics/* lab/balancing* lab/deploy servers/sites servers/reference_site"
 _MODULES = (
-    "sim/joint/* lab/deploy lab/kubernetes_api lab/light lab/module* lab/patroni lab/provider_ip lab/routed "
+    "sim/joint/* lab/deploy lab/kubernetes_* lab/light lab/module* lab/patroni lab/provider_ip lab/routed "
     "servers/catalogue servers/command_checks servers/modules servers/ocf servers/safekit servers/services "
     "servers/sites servers/wordpress"
 )
@@ -34,7 +34,8 @@ _DATABASES = (
     "servers/backups servers/total_loss servers/updates servers/wrong_settings"
 )
 _SHARED_PATHS = (
-    "lab/deploy lab/sync servers/application* servers/caddy servers/deployments servers/sync servers/wordpress"
+    "lab/deploy lab/sync servers/application* servers/caddy servers/deployments servers/sync servers/wordpress "
+    "servers/compose*"
 )
 _CHANGES = "lab/apply lab/reload lab/rules lab/timing lab/undo lab/upgrade"
 _JOINING = "lab/nodes lab/numbers servers/cluster servers/joining servers/pair"
@@ -61,7 +62,7 @@ SUBJECTS = {
     "farmd/findings": f"{_DIAGNOSIS} browser/stage lab/balancing lab/host",
     "farmd/lab": "lab/* servers/power servers/cluster servers/reference_site browser/ways metrics/*",
     # The farm.
-    "ebpf": f"{_PACKETS} lab/trace",
+    "ebpf": f"{_PACKETS} lab/trace servers/compose",
     "cext": f"{_PACKETS} mirror/* checksum/* lab/sync",
     "cext/mirror": f"{_DATABASES} mirror/*",
     "cext/checksum": f"{_SHARED_PATHS} checksum/* mirror/*",
@@ -75,6 +76,7 @@ SUBJECTS = {
     # Applications and their data.
     "farmd/modules": f"{_MODULES} {_DATABASES} servers/application_jobs",
     "farmd/apps": "servers/application*",
+    "farmd/compose": "servers/compose*",
     "farmd/checks": f"{_MODULES} lab/floating lab/keepalived",
     "farmd/mirror": f"{_DATABASES} mirror/* sim/mirror/* sim/joint/*",
     "farmd/_mirrorfs.pyi": "",

@@ -53,6 +53,23 @@ UNITS = {
     "store": "store",
 }
 """By module."""
+STORE_UNIT = """\
+[Service]
+WorkingDirectory=/srv/store
+ExecStart=podman-compose --podman-run-args="--replace --cgroups=split" up --abort-on-container-exit
+ExecStop=podman-compose stop
+ExecStopPost=podman rm --force --filter label=io.podman.compose.project=store
+"""
+STORE_FILE = """\
+services:
+  web:
+    image: WEB_IMAGE
+    ports: ["8080:8080"]
+    volumes: ["./data:/data"]
+  worker:
+    image: WORKER_IMAGE
+    volumes: ["./data:/data"]
+"""
 
 
 @pytest.fixture(scope="module")
@@ -82,7 +99,7 @@ def set_up(lab: Lab, node: str) -> None:
     server.path("/etc/mysql/mariadb.conf.d/99-lab.cnf").write_text("[mysqld]\nbind-address = *\nskip-name-resolve\n")
     must(lab, node, "sed", "-i", "s/^RemoteBindAddress.*/RemoteBindAddress =/", "/etc/firebird/3.0/firebird.conf")
     server.path("/etc/systemd/system/counter.service").write_text(container_unit())
-    server.path("/etc/systemd/system/store.service").write_text(recipe("how-to/containers.md", "system/store.service"))
+    server.path("/etc/systemd/system/store.service").write_text(STORE_UNIT)
     server.path("/etc/containers/containers.conf").write_text(CONTAINERS)
     must(lab, node, "sh", "-c", "tar -c -C / bin/busybox | podman import - counter && systemctl daemon-reload")
 
@@ -109,8 +126,8 @@ def container_unit() -> str:
 
 
 def compose_file() -> str:
-    """The file that the manual recommends: one container counts in the volume, and the other one tells of it."""
-    text = recipe("how-to/containers.md", "/srv/store/compose.yaml")
+    """One container counts in the volume, and the other one tells of it."""
+    text = STORE_FILE
     web = f"trap exit TERM; httpd -f -p {STORE_PORT} -h /data & wait"
     for image, script in (("WEB_IMAGE", web), ("WORKER_IMAGE", COUNTING)):
         command = json.dumps(["/bin/busybox", "sh", "-c", script.replace("$", "$$")])

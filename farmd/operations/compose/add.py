@@ -81,7 +81,7 @@ def add_stack(
         yield Progress("plan", printable(note), kind="remark")
     if places := review.unshared_data(stack):
         warning = (
-            f"each node would have its own {listed(places)}, and what is written there reaches no other. "
+            f"each node would keep {listed(places)} for itself, so what is written there reaches no other. "
             "For data that count, add the module with --with NODE"
         )
         yield from warnings_of("plan", [printable(warning)])

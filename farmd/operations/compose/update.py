@@ -112,7 +112,7 @@ def _warnings(stack: Stack, earlier: Stack | None) -> Iterator[str]:
     if titles := sorted({data.title for data in stack.data_mounts() if data.place not in places}):
         yield f"{listed(titles)} is new in the mirror, and gets only the files of its image or of this folder"
     if len(own := review.unshared_data(stack)) > len(review.unshared_data(earlier)):
-        yield f"each node has its own {listed(own)}, and what is written there reaches no other"
+        yield f"each node keeps {listed(own)} for itself, so what is written there reaches no other"
     for folder in reading.changed_data_folders(stack, earlier.made_ns):
         if any(data.mount.get("source") == str(folder) and data.place in places for data in stack.data_mounts()):
             yield f"containers may write {folder}, so they use the mirror's copy. To deploy it, mount it with `:ro`"
