@@ -21,6 +21,7 @@ from farmd.compose import data, node_files, override
 from farmd.compose.engine import FOLDER_LABEL, PROJECT_LABEL, Described, Engine, service_of
 from farmd.compose.images import lacking_images
 from farmd.compose.node_files import StackSettings, StackState
+from farmd.compose.output import ContainerOutput
 from farmd.compose.stack import Stack
 from farmd.compose.watch import ContainerSeen, StackWatch
 from farmd.config import stacks
@@ -29,6 +30,7 @@ _SOON_S, _BUSY_S, _CALM_S = 0.1, 0.5, 10.0
 _EAGER_S = 10.0
 """For so long after a change, a container that is awaited is looked at every `_SOON_S`."""
 _KNOCK_S = 0.2
+_LAST_WORDS_S = 0.3
 _EVENTS = ("die", "died", "start", "destroy", "remove", "health_status")
 
 
@@ -50,7 +52,7 @@ class StackRunner:
         self._has_engine_restarted = False
         self._listening: set[tuple[str, str]] = set()
         """The runs of containers that have taken a connection."""
-        self._logs: subprocess.Popen[bytes] | None = None
+        self._output = ContainerOutput(self._engine)
         folder = stacks.run_folder(name)
         self._files = (folder / "compose.json", folder / "override.yaml")
 
@@ -74,10 +76,10 @@ class StackRunner:
             self._keep_watching()
         except _Stop:
             self._compose("stop")
-        except OSError:
-            if self._logs is None:  # The containers are about to be removed.
-                subprocess.run(self._argv("logs", "--tail=15"), env=self._engine.environment, check=False)
-            raise
+        finally:  # The containers are about to be removed.
+            with suppress(OSError):
+                self._output.follow(self._containers())
+            self._output.wait(_LAST_WORDS_S)
 
     def _prepare(self) -> None:
         """Clear the node of earlier and of stray containers, and make what the containers mount."""
@@ -104,7 +106,6 @@ class StackRunner:
         """Keep the state file true, and restart containers. Raises OSError if they fail before they have settled."""
         has_settled = False
         changed_s = time.monotonic()
-        since = "0"
         while True:
             self._news.clear()
             before = self._state
@@ -117,16 +118,13 @@ class StackRunner:
                 raise OSError(self._state.failure)
             has_settled |= self._state.is_settled
             is_eager = self._state.awaited and time.monotonic() - changed_s < _EAGER_S
-            if not is_eager and (self._logs is None or self._logs.poll() is not None):
-                argv = self._argv("logs", "--follow", f"--since={since}")
-                self._logs, since = subprocess.Popen(argv, env=self._engine.environment), "1s"
             is_calm = self._state.is_settled and self._watch.is_calm and not self._state.awaited
             self._news.wait(_SOON_S if is_eager else _CALM_S if is_calm else _BUSY_S)
 
     def _look(self) -> None:
         """Judge the containers as they are now, and start those whose restart is due."""
-        containers = self._engine.containers(PROJECT_LABEL, stacks.project(self._name))
-        containers = [container for container in containers if service_of(container) in self._stack.images]
+        containers = self._containers()
+        self._output.follow(containers)
         if self._has_engine_restarted:
             self._has_engine_restarted = False
             if not any(container["State"]["Running"] for container in containers):
@@ -136,6 +134,11 @@ class StackRunner:
         self._state, to_start = self._watch.poll(time.monotonic(), list(map(self._seen, containers)))
         for container_id in to_start:
             self._engine.ask(f"/containers/{container_id}/start", "POST")
+
+    def _containers(self) -> list[Described]:
+        """Describe the containers of the stack's services."""
+        containers = self._engine.containers(PROJECT_LABEL, stacks.project(self._name))
+        return [container for container in containers if service_of(container) in self._stack.images]
 
     def _seen(self, container: Described) -> ContainerSeen:
         """Return what the watch needs to know of `container`."""

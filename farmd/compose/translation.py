@@ -27,7 +27,7 @@ def module_text(
 
     `mirror` has the `nodes` and the `mirror_port`, and `site` the keys of `[site]`. Each may be empty.
     """
-    mirrored = {"mode": "mirror", **mirror, "directories": [str(stacks.data_folder(name))]}
+    mirrored = {"mode": "mirror", **mirror, "directories": [str(stacks.data_folder(name))], "trial": "auto"}
     picked = {"services": compose.services} if compose.services else {}
     tables: dict[str, Mapping[str, object]] = {
         "": mirrored if mirror else {"balance": "load"},

@@ -243,7 +243,7 @@ class _Rollout:
         excused = () if self._order.action == "deploy" else failed_before
         if checks := (yield from self._roll.check(node, excused=excused)):
             yield Progress("checked", f"{node}: has passed {counted(checks, 'check')}", node, {"count": checks})
-        else:
+        elif not any(map(stacks.stack_at, self._release.paths)):  # A stack has checks, unless this is its standby.
             yield Progress("unchecked", f"no check on {node} has passed with the release", node, kind="warning")
         return checks
 

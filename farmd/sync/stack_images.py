@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
 from farmd.base.errors import FarmError, reason
+from farmd.base.phrases import listed
 from farmd.compose.engine import Engine
 from farmd.compose.images import lacking_images, prune_images
 from farmd.compose.node_files import load_stack, parse_stack
@@ -85,7 +86,7 @@ def restore_images(node: SyncNode, tree: SharedTree) -> None:
     """Fetch the images of the live release in `tree` that this node lacks, as after a prune. Raises OSError."""
     name = tree.config.application
     if (stack := load_stack(name)) and (images := fetch_images(node, tree.config, stack, lambda _: None)):
-        text = f"this node has got the image {', '.join(images)} for {name}"
+        text = f"this node has got the image {listed(images)} for {name}"
         node.emit("sync.images_copied", text, {"module": name, "images": images})
 
 

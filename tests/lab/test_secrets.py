@@ -107,6 +107,8 @@ class Cluster:
         plan = self.farm.lab.plan
         address = str(plan.host("node1").addresses[0].ip)
         headers = {"Content-Type": "application/json"}
+        if path.endswith("/deployments"):  # Else the answer follows the deployment, and breaks off if that fails.
+            headers["Accept"] = "application/json"
         if role:
             headers |= {"Authorization": f"Bearer {self.sessions[role]}", "Cookie": f"{COOKIE}={self.sessions[role]}"}
         line = http.client.HTTPConnection(address, port, timeout=120)
@@ -217,7 +219,14 @@ def test_an_applications_secrets_are_in_two_private_files_and_in_nothing_that_an
     texts = [done.stdout + done.stderr for done in cluster.outputs]
     texts += [must(farm, "node1", *words.split()) for words in ("history", "events", "--json events")]
     texts += [cluster.ask("admin", f"/v1/{path}") for path in ("status", "operations/secret", "configuration")]
-    must(farm, "node1", "cluster", "export", str(home(farm, "node1") / "exported"))
+    must(
+        farm,
+        "node1",
+        "cluster",
+        "export",
+        f"{home(farm, 'node1')}/exported",
+        f"--config={file_of(farm, 'node1', 'farm.toml')}",
+    )
 
     assert "SECRET_of_app" not in "".join(texts)
     for node in NODES:

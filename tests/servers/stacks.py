@@ -36,7 +36,8 @@ bin=$(echo /usr/lib/postgresql/*/bin); lib=${bin%/bin}/lib
 add() { cp -L --parents "$@" $(ldd "$@" | grep -o '/[^ ]* (' | tr -d ' (' | sort -u) /var/tmp/image; }
 mkdir -p /var/tmp/image/{bin,etc,tmp}; cd /var/tmp/image; chmod 1777 tmp
 cp /usr/bin/busybox bin/; chroot . /bin/busybox --install -s /bin
-printf 'root:x:0:0::/:/bin/sh\npostgres:x:70:70::/:/bin/sh\n' >etc/passwd; printf 'root:x:0:\npostgres:x:70:\n' >etc/group
+printf 'root:x:0:0::/:/bin/sh\npostgres:x:70:70::/:/bin/sh\n' >etc/passwd
+printf 'root:x:0:\npostgres:x:70:\n' >etc/group
 add $bin/psql
 tar -c . | ENGINE import -c "ENV PATH=/bin:$bin" - base:1
 add $bin/{postgres,initdb,pg_isready} $lib/{plpgsql,dict_snowball}.so

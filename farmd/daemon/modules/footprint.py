@@ -144,6 +144,8 @@ class FootprintMonitor(Controller):
             self._there = await self._compare_with_standby()
             if not self.findings:
                 self._due_s = time.monotonic() + _AGAIN_S
+        elif self._config.compose and self._in_containers:  # The standby is fetching its images.
+            self._in_containers = await self._check_containers()
         elif self.findings:
             self._due_s = min(self._due_s, time.monotonic() + _REPAIRED_S)
         return StepResult(self.findings)

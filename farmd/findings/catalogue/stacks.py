@@ -9,8 +9,8 @@ _GUIDE = "containers"
 IMAGE_MISSING = error(
     "image-missing",
     "{node} cannot start {module}, because it lacks the image {images}",
-    "farmd copies it from another node: see `journalctl -u farm-sync` on {node}. If no node has it, run "
-    "`farmctl deploy` with the stack's folder",
+    "Wait while farmd copies it, or see `journalctl -u farm-sync` on {node}. If no node has it, pull or build it, "
+    "and run `farmctl deploy` with the stack's folder",
     runbook=_GUIDE,
     logged_as="module.unfit",
 )
