@@ -303,13 +303,21 @@ class _Rollout:
                     yield from self._roll.take_out(node, is_proven=True, cuts=self._release.is_loaded)
                 if (yield from self._revert(node)):
                     clock.sleep(_RELOAD_S)
-                    yield from self._roll.recover(node, self._release.failing.get(node, ()))
+                    yield from self._roll.recover(node, self._failed_before(node))
                     yield from self._roll.give_back(node)
             except NodeGone:
                 continue  # It reverts by itself.
             except FarmError as error:
                 yield Progress("back", f"on the way back, {error.subject}: {error.cause}", node, kind="warning")
         yield Progress("undone", f"nothing is published: the {self._roll.what} is undone", kind="remark")
+
+    def _failed_before(self, node: str) -> set[tuple[str, str]]:
+        """Return the modules and checks that failed before the release on `node`, or on a primary that it may relieve."""
+        failed = set(self._release.failing.get(node, ()))
+        for other, state in self._leases.held.items():
+            if state["is_primary"]:
+                failed |= self._release.failing.get(other, set())
+        return failed
 
     def _revert(self, node: str) -> Steps[bool]:
         """Give `node` its old files again, and return False if the node is gone.

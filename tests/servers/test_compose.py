@@ -61,18 +61,19 @@ def test_what_cannot_work_is_named_before_anything_changes(lab):
 def test_a_stack_that_does_not_come_up_runs_again_as_before(lab):
     stacks.write(lab, {"compose.override.yaml": "services: {web: {command: ['false'], restart: 'no'}}\n"})
     status, text = farmctl(lab, "node1", ADD)
-    assert (status != 0, "shop is removed again" in text, "the plain Compose runs" in text) == (True, True, True), text
-
     sh(lab, "node1", f"rm {FOLDER}/compose.override.yaml")
+
     compose(lab, "node1", "up --detach --wait")
+    assert (status != 0, "shop is removed again" in text, "the plain Compose runs" in text) == (True, True, True), text
+    assert "on the way back" not in text
     assert orders(lab, address="10.77.0.11") == {1}
 
 
 def test_one_command_protects_it(lab):
     sh(lab, "node1", "docker tag base:1 postgres:latest")  # A later pull must not update the database.
-    stacks.write(lab, {"backup.toml": BACKUP}, "/root")
+    stacks.write(lab, {"backup.toml": BACKUP}, "/srv")
 
-    text = ctl(lab, "node1", f"{ADD} --backup /root/backup.toml")
+    text = ctl(lab, "node1", f"{ADD} --backup /srv/backup.toml")
 
     assert "the volume data" in text
     sh(lab, "node1", "docker tag $(docker inspect --format '{{.Image}}' shop-database) postgres:latest")
@@ -236,7 +237,7 @@ def test_a_backup_is_restored(lab):
     assert orders(lab) == before
 
 
-def test_patch_day_restarts_each_engine_and_reboots(lab):
+def test_patch_day_restarts_each_engine(lab):
     with Shoppers(lab) as shoppers:
         ctl(lab, "node3", "patch -- systemctl restart docker")
         shoppers.wait_served()

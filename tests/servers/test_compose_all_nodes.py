@@ -91,8 +91,8 @@ def test_a_rollback_brings_back_the_same_image_under_a_reused_tag(lab):
 
 def test_a_token_changes_images_and_nothing_else(lab):
     token = json.loads(sh(lab, "node1", "farmctl --json user token ci --app shop-web"))["data"]["token"]
-    stacks.write(lab, {"token": token}, "/root", "node3")
-    remote = "--url 10.77.0.11:4807 --token-file /root/token --ca-file /etc/farmd/ca.pem"
+    stacks.write(lab, {"token": token}, "/srv", "node3")
+    remote = "--url 10.77.0.11:4807 --token-file /srv/token --ca-file /etc/farmd/ca.pem"
     sh(lab, "node1", "docker tag shop-web:latest shop-web:2")
 
     ctl(lab, "node3", f"deploy {remote} --to shop-web --image web=shop-web:2")
@@ -102,8 +102,8 @@ def test_a_token_changes_images_and_nothing_else(lab):
         status, text = farmctl(lab, "node3", f"deploy {remote} --to {module} --image {image}")
         assert (status != 0, "token" in text) == (True, True), text
     evil = {"farm-app.toml": 'name = "shop-web"\nhosts = ["a.example"]\n[web]\ncommand = "id"\n'} | FILES
-    stacks.write(lab, evil, "/root/evil", "node3")
-    status, text = farmctl(lab, "node3", f"deploy {remote} /root/evil")
+    stacks.write(lab, evil, "/srv/evil", "node3")
+    status, text = farmctl(lab, "node3", f"deploy {remote} /srv/evil")
     assert (status != 0, "only the images" in text) == (True, True), text
 
 
@@ -141,7 +141,7 @@ def test_a_stack_on_port_80_stands_behind_the_proxy_by_host_name(lab):
 
 
 def test_a_new_node_gets_folder_and_images(lab, package):
-    ctl(lab, "node1", "node remove node3 --yes")
+    ctl(lab, "node1", "node remove node3")
     wipe(lab, "node3")
     sh(lab, "node3", "docker ps -aq | xargs -r docker rm -f; docker system prune -af; rm -rf /srv/farm-compose")
     install(lab, "node3", package)

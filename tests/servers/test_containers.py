@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A Docker Compose stack on a mirror: data that the mirror would leave behind. The tests share a cluster, in order."""
+"""Docker Compose under a unit that its user has written. The tests share a cluster, in order."""
 
 import json
 
@@ -7,14 +7,12 @@ import pytest
 
 from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
-from tests.servers.database import NODES, PAIR, add_module, form_farm, must
+from tests.servers import stacks
+from tests.servers.database import NODES, PAIR, add_module, form_farm, must, wait_state
 from tests.servers.documents import recipe
 
 pytestmark = pytest.mark.lab
 
-PACKAGES = ("docker.io", "docker-cli", "docker-compose", "iptables", "busybox-static")
-# A server of the lab has no kernel keyrings.
-RUNTIME = {"runtimeType": "io.containerd.runc.v2", "options": {"NoNewKeyring": True, "SystemdCgroup": True}}
 IMAGE = """mkdir -p ~/bb/bin; cp /usr/bin/busybox ~/bb/bin/; chroot ~/bb /bin/busybox --install -s /bin
 tar -C ~/bb -c . | docker import - bb:1"""
 UNIT = """[Unit]
@@ -23,6 +21,14 @@ After=docker.service
 [Service]
 WorkingDirectory=/srv/shop
 ExecStart=docker compose up --abort-on-container-exit
+ExecStop=docker compose down
+ExecStopPost=sh -c 'docker ps -aq --filter label=com.docker.compose.project=shop | xargs -r docker rm --force'
+"""
+DETACHED_UNIT = """[Service]
+Type=oneshot
+RemainAfterExit=yes
+WorkingDirectory=/srv/blog
+ExecStart=docker compose up -d
 ExecStop=docker compose down
 """
 PORT = 8091
@@ -60,14 +66,12 @@ def container_problems(lab):
 
 @pytest.fixture(scope="module")
 def lab(module_servers, package):
-    lab = module_servers(len(NODES), clients=1, packages=PACKAGES, debian=(13,))
+    lab = module_servers(len(NODES), clients=1, packages=stacks.PACKAGES, debian=(13,), containers="docker")
+    for node in NODES:
+        sh(lab, node, f"systemctl disable --now postgresql haproxy; {IMAGE}")
     for node in PAIR:
-        server = lab.server(node)
-        sh(lab, node, "mkdir -p /etc/docker /srv/shop/bound /srv/uploads; echo nameserver 127.0.0.1 >/etc/resolv.conf")
-        settings = {"default-runtime": "lab", "runtimes": {"lab": RUNTIME}}
-        server.path("/etc/docker/daemon.json").write_text(json.dumps(settings))
-        server.path("/etc/systemd/system/shop.service").write_text(UNIT)
-        sh(lab, node, f"systemctl daemon-reload; systemctl restart docker; {IMAGE}")
+        lab.server(node).path("/etc/systemd/system/shop.service").write_text(UNIT)
+        sh(lab, node, "mkdir -p /srv/shop/bound /srv/uploads; systemctl daemon-reload")
     sh(lab, "node1", "docker run -d --name stranger --init -v strangers:/data bb:1 sleep 9999")
     form_farm(lab, package)
     return lab
@@ -138,3 +142,51 @@ def test_a_path_in_a_container_can_be_declared_local(lab):
     must(lab, "node1", "farmctl", "module", "drill", "shop", "--yes")
 
     assert container_problems(lab) == []
+
+
+def test_an_image_that_the_standby_lacks_is_named(lab):
+    def is_named():
+        problems = lab.api("node1").status().data["problems"]
+        return any(problem["code"] == "image-missing" and "bb:1" in problem["text"] for problem in problems)
+
+    sh(lab, "node2", "docker rmi bb:1")
+    Farm(lab).wait("status names the image", is_named, seconds=120)
+
+    sh(lab, "node2", IMAGE.splitlines()[-1])
+    Farm(lab).wait("status is content", lambda: not is_named(), seconds=120)
+
+
+def test_no_container_outlives_a_takeover(lab):
+    lab.link_down("node1")
+    wait_state(lab, "node2", "ALONE (Ready)", 240, "shop")
+    lab.link_up("node1")
+    wait_state(lab, "node1", "SECOND (Ready)", 240, "shop")
+
+    assert stacks.containers(lab, "node1") == ["stranger"]
+
+
+def test_a_deployment_replaces_the_containers_that_a_oneshot_unit_has_started(lab):
+    def blog(text):
+        command = ["sh", "-c", f"echo {text} >index.html; exec httpd -f"]
+        web = {"image": "bb:1", "init": True, "ports": ["8092:80"], "command": command}
+        return {"compose.yaml": json.dumps({"services": {"web": web}})}
+
+    for node in NODES:
+        stacks.write(lab, blog("old"), "/srv/blog", node)
+        stacks.write(lab, {"blog.service": DETACHED_UNIT}, "/etc/systemd/system", node)
+        sh(lab, node, "systemctl daemon-reload")
+    module = f"""services = ["blog"]
+vip = [{{address = "{VIP}"}}]
+rule = [{{port = 8092}}]
+check = [{{http = "http://{VIP}:8092/"}}]
+shared = [{{path = "/srv/blog"}}]
+"""
+    stacks.write(lab, {"blog/module.toml": module, "release/compose.yaml": blog("new")["compose.yaml"]}, "/opt")
+    stacks.ctl(lab, "node1", "module add /opt/blog --yes")
+    stacks.ctl(lab, "node1", "sync /srv/blog --accept overwrite")
+    for node in NODES:
+        wait_state(lab, node, "UP (Ready)", 120, "blog")
+
+    stacks.ctl(lab, "node1", "deploy /opt/release --to /srv/blog")
+
+    assert [stacks.page(lab, address=f"10.77.0.1{number}", port=8092) for number in (1, 2, 3)] == ["new\n"] * 3

@@ -200,7 +200,8 @@ def _release(cluster: Clients, order: StackOrder, release: ReleaseOrder, *, is_f
     if is_first:
         nodes = module_values(module_texts(cluster)[order.name]).get("nodes", ())
         yield from clear_folder(cluster, order.name, path, nodes)
-    return (yield from without_last(run_release_order(cluster, replace(release, paths=[path], owner=""))))
+    release = replace(release, paths=[path], owner="", is_unpacked=False)  # An undo still reads the folder.
+    return (yield from without_last(run_release_order(cluster, release)))
 
 
 def _stack_in(source: str) -> Stack:
