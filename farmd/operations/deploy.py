@@ -312,12 +312,13 @@ class _Rollout:
         yield Progress("undone", f"nothing is published: the {self._roll.what} is undone", kind="remark")
 
     def _failed_before(self, node: str) -> set[tuple[str, str]]:
-        """Return the modules and checks that failed before the release on `node`, or on a primary that it may relieve."""
-        failed = set(self._release.failing.get(node, ()))
-        for other, state in self._leases.held.items():
-            if state["is_primary"]:
-                failed |= self._release.failing.get(other, set())
-        return failed
+        """Return the modules and checks that failed on `node` before the release.
+
+        A node without clients gets those of all nodes: a standby runs no checks, and may have taken over since.
+        """
+        if well_served(self._leases.held[node]):
+            return self._release.failing.get(node, set())
+        return set().union(*self._release.failing.values())
 
     def _revert(self, node: str) -> Steps[bool]:
         """Give `node` its old files again, and return False if the node is gone.

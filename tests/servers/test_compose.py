@@ -65,8 +65,7 @@ def test_a_stack_that_does_not_come_up_runs_again_as_before(lab):
 
     compose(lab, "node1", "up --detach --wait")
     assert (status != 0, "shop is removed again" in text, "the plain Compose runs" in text) == (True, True, True), text
-    assert "on the way back" not in text
-    assert orders(lab, address="10.77.0.11") == {1}
+    assert (orders(lab, address="10.77.0.11"), "on the way back" in text) == ({1}, False), text
 
 
 def test_one_command_protects_it(lab):

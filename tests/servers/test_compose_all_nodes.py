@@ -141,6 +141,7 @@ def test_a_stack_on_port_80_stands_behind_the_proxy_by_host_name(lab):
 
 
 def test_a_new_node_gets_folder_and_images(lab, package):
+    before = pages(lab)
     ctl(lab, "node1", "node remove node3")
     wipe(lab, "node3")
     sh(lab, "node3", "docker ps -aq | xargs -r docker rm -f; docker system prune -af; rm -rf /srv/farm-compose")
@@ -151,4 +152,4 @@ def test_a_new_node_gets_folder_and_images(lab, package):
     ctl(lab, "node3", f"join {invitation['address']} {invitation['token']}")
 
     stacks.healthy(lab)
-    assert (pages(lab), pages(lab, "/cgi-bin/order?2")) == (["alone\n"] * 3, ["ordered\n"] * 3)
+    assert (pages(lab), pages(lab, "/cgi-bin/order?2")) == (before, ["ordered\n"] * 3)

@@ -19,7 +19,7 @@ def ended(container, exit_code, run=1):
 
 
 def crash_again_and_again(watch, seconds, db=DB):
-    """Return the state after the worker has failed right after each start for so long, and the times of its restarts."""
+    """Return the state after the worker has failed at each start for so long, and the times of its restarts."""
     restarts = []
     for tick in range(seconds * 4):
         state, to_start = watch.poll(tick / 4, [WEB, ended(WORKER, 3, len(restarts)), db])
