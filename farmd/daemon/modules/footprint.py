@@ -54,7 +54,7 @@ _AGAIN_S, _REPAIRED_S = 300.0, 30.0
 _ASK_S = 10.0
 _MOST_FOLDERS, _FILES_PER_FOLDER, _MOST_SHOWN = 50, 4, 5
 _ROOT_GROUP_ID = 1
-_PROXIES = ("/init.scope", "*/docker.service", "*/containerd.service", "*/libpod-*", "*/docker-*")
+_PROXIES = ("/init.scope", "*/docker.service", "*/containerd.service", "*/podman.service", "*/libpod-*", "*/docker-*")
 """Control groups that listen for a service: systemd's socket units, and container engines."""
 
 
