@@ -9,9 +9,12 @@ import http.client
 import itertools
 import threading
 import time
+from collections.abc import Callable
+from pathlib import Path
 
 from farmd.lab import netns
 from farmd.lab.farm import Farm
+from farmd.lab.lab import Lab
 from farmd.lab.plan import VIP
 from tests.servers.database import NODES, form_farm
 
@@ -110,7 +113,7 @@ def farmctl(lab, node, words):
     return done.returncode, " ".join((done.stdout + done.stderr).split())
 
 
-def ctl(lab, node, words):
+def ctl(lab: Lab, node: str, words: str) -> str:
     status, text = farmctl(lab, node, words)
     assert status == 0, text
     return text
@@ -129,7 +132,7 @@ def make_images(lab):
     sh(lab, "node1", _IMAGES.replace("ENGINE", lab.plan.containers))
 
 
-def cluster(make_servers, package, engine):
+def cluster(make_servers: Callable[..., Lab], package: Path, engine: str) -> Lab:
     """Return three servers with `engine` as a cluster without modules."""
     lab = make_servers(len(NODES), clients=1, packages=PACKAGES, debian=(13,), containers=engine)
     for node in NODES:
@@ -140,7 +143,7 @@ def cluster(make_servers, package, engine):
     return lab
 
 
-def compose(lab, node, words, folder=FOLDER):
+def compose(lab: Lab, node: str, words: str, folder: str = FOLDER) -> str:
     return sh(lab, node, f"cd {folder}; {lab.plan.containers} compose {words}")
 
 
@@ -161,7 +164,7 @@ def request(path, address=VIP, port=PORT, host="", source=None, timeout_s=3.0):
             raise OSError(repr(error)) from error
 
 
-def page(lab, path="/", **where):
+def page(lab: Lab, path: str = "/", **where: object) -> str | None:
     """Return the body of a page as a client gets it, or None."""
     with contextlib.suppress(OSError):
         status, body = netns.in_namespace(lab.plan.host("client1").namespace, lambda: request(path, **where))
@@ -173,7 +176,7 @@ def orders(lab, **where):
     return set(map(int, page(lab, "/cgi-bin/orders", timeout_s=30, **where).split()))
 
 
-def healthy(lab, node="node1"):
+def healthy(lab: Lab, node: str = "node1") -> None:
     ctl(lab, node, "status --wait 240")
 
 
