@@ -14,7 +14,7 @@ from contextlib import suppress
 
 from farmd.base.errors import reason_and_file
 from farmd.compose import node_files
-from farmd.compose.engine import Engine
+from farmd.compose.engine import ContainerEngine
 from farmd.compose.images import prune_images
 from farmd.compose.runner import StackRunner, remove_containers
 from farmd.config import stacks
@@ -33,12 +33,12 @@ def clean(name: str) -> None:
     """End the containers of the stack `name`, also if the engine hangs, and remove them. Raises OSError."""
     cgroups.end_all_in(cgroups.mount() / stacks.control_group(name))
     if settings := node_files.load_settings(name):
-        remove_containers(Engine(settings.compose.engine), name)
+        remove_containers(ContainerEngine(settings.compose.engine), name)
 
 
 def forget(name: str) -> None:
     """Remove the containers, the pinned images and the release of the former stack `name`. Raises OSError."""
-    for engine in map(Engine, stacks.ENGINES):
+    for engine in map(ContainerEngine, stacks.ENGINES):
         if engine.is_installed:
             with suppress(OSError):  # It may be the engine that the stack has not used.
                 remove_containers(engine, name)

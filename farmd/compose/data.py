@@ -16,7 +16,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path, PurePath
 
 from farmd.base import programs
-from farmd.compose.engine import PROJECT_LABEL, Described, Engine, EngineError, service_of
+from farmd.compose.engine import PROJECT_LABEL, ContainerEngine, Described, EngineError, service_of
 from farmd.compose.stack import DataMount, Stack
 from farmd.config import stacks
 
@@ -25,7 +25,7 @@ _DEPLOYED = "deployed"
 _DRAFT = "draft"
 
 
-def plain_places(engine: Engine, stack: Stack, containers: Sequence[Described]) -> dict[str, Path]:
+def plain_places(engine: ContainerEngine, stack: Stack, containers: Sequence[Described]) -> dict[str, Path]:
     """Return where a plain Compose, whose `containers` these are, keeps the data that `stack` mirrors.
 
     A place that lies in another is left out, and so is a volume that does not exist.
@@ -84,7 +84,7 @@ def copy_out(name: str, places: Mapping[str, Path], aside: Path) -> None:
         programs.run(["sync", "--file-system", path]).checked()
 
 
-def make_missing(engine: Engine, name: str, stack: Stack) -> None:
+def make_missing(engine: ContainerEngine, name: str, stack: Stack) -> None:
     """Give each mount of the stack `name` its place in the mirror, as the engine or the release would fill it.
 
     A mounted file that no container has changed follows the release: it holds settings.
@@ -121,7 +121,7 @@ def _is_outdated(path: Path, deployed: Path, released: Path) -> bool:
     return not filecmp.cmp(deployed, released, shallow=False) and filecmp.cmp(deployed, path, shallow=False)
 
 
-def _fill_from_image(engine: Engine, image: str, data: DataMount, folder: Path, project: str) -> None:
+def _fill_from_image(engine: ContainerEngine, image: str, data: DataMount, folder: Path, project: str) -> None:
     """Give `folder` the files, the owner and the mode that `image` has at the target of the new volume `data`."""
     # It never starts. The label has it removed if this is cut short.
     settings = {"Image": image, "Cmd": ["none"], "Labels": {PROJECT_LABEL: project}}

@@ -57,7 +57,7 @@ class _UnixConnection(http.client.HTTPConnection):
         self.sock.connect(self._path)
 
 
-class Engine:
+class ContainerEngine:
     """One engine on this node. Its methods block, and raise OSError."""
 
     def __init__(self, name: str, answer_s: float = _ANSWER_S) -> None:
@@ -111,11 +111,13 @@ class Engine:
 
     def remove(self, container: Described, *, with_volumes: bool = False) -> None:
         """Kill and remove `container`, unless it is gone. `with_volumes`: also its anonymous volumes."""
+        delete = partial(self.ask, f"/containers/{container['Id']}", "DELETE", force=1, v=int(with_volumes))
         try:
-            self.ask(f"/containers/{container['Id']}", "DELETE", force=1, v=int(with_volumes))
+            delete()
         except EngineError:
+            # If a container's monitor was killed with it, Podman only notes its end at the first request.
             if self.find("containers", container["Id"]):
-                raise
+                delete()
 
     def remove_networks(self, project: str) -> None:
         """Remove the networks of the Compose `project` that no container uses."""

@@ -10,7 +10,7 @@ import json
 from collections.abc import Iterable
 from contextlib import suppress
 
-from farmd.compose.engine import Described, Engine, EngineError
+from farmd.compose.engine import ContainerEngine, Described, EngineError
 from farmd.compose.stack import Stack, StackImage
 from farmd.config import stacks
 
@@ -23,7 +23,7 @@ def stack_image(name: str, image: Described) -> StackImage:
     return StackImage(name, image["Id"], sorted(config.get("Volumes") or ()), tcp_ports)
 
 
-def lacking_images(engine: Engine, name: str, stack: Stack) -> list[str]:
+def lacking_images(engine: ContainerEngine, name: str, stack: Stack) -> list[str]:
     """Return one service for each image of the stack `name` that this node lacks. Those that it has are pinned."""
     lacking = []
     for pinned, service in {stack.pinned_name(name, service): service for service in stack.images}.items():
@@ -36,7 +36,7 @@ def lacking_images(engine: Engine, name: str, stack: Stack) -> list[str]:
     return lacking
 
 
-def prune_images(engine: Engine, name: str, kept: Iterable[Stack]) -> None:
+def prune_images(engine: ContainerEngine, name: str, kept: Iterable[Stack]) -> None:
     """Unpin the images of the stack `name` that none of the `kept` releases has. One without another name goes."""
     needed = {stack.pinned_name(name, service) for stack in kept for service in stack.images}
     repository = stacks.image_repository(name)

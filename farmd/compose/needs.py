@@ -12,7 +12,7 @@ import sys
 
 from farmd.base.errors import reason
 from farmd.base.net.codec import from_json
-from farmd.compose.engine import Engine
+from farmd.compose.engine import ContainerEngine
 from farmd.compose.reading import require_compose
 from farmd.model.containers import ContainerNeeds, LackingData
 
@@ -20,7 +20,7 @@ from farmd.model.containers import ContainerNeeds, LackingData
 def lacking(needs: ContainerNeeds) -> LackingData:
     """Return those of `needs` that this node does not meet."""
     answer = LackingData(engine_fault="", images=[], paths=[path for path in needs.paths if not os.path.exists(path)])
-    engine = Engine(needs.engine)
+    engine = ContainerEngine(needs.engine)
     try:
         if needs.compose:
             require_compose(engine)

@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import IO
 
 from farmd.base.terminal import printable
-from farmd.compose.engine import Described, Engine, service_of
+from farmd.compose.engine import ContainerEngine, Described, service_of
 
 _HEADER_BYTES = 8
 _LONGEST_LINE = 16 << 10
@@ -20,7 +20,7 @@ _LONGEST_LINE = 16 << 10
 class ContainerOutput:
     """Follows each run of each container in a thread."""
 
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, engine: ContainerEngine) -> None:
         self._engine = engine
         self._runs: dict[str, tuple[str, threading.Thread]] = {}
         """By container: when its last known run has started, and the thread that follows it."""

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from farmd.compose.node_files import StackSettings
-from farmd.compose.stack import Mount, PublishedPort, Stack
+from farmd.compose.stack import PublishedPort, ServiceMount, Stack
 from farmd.config import stacks
 
 HTTP_PORT = 80
@@ -79,7 +79,7 @@ def _network_changes(name: str, network: str) -> dict[str, object]:
     return {"name": f"{stacks.project(name)}_{network}", "driver_opts": options}
 
 
-def _moved_mounts(name: str, stack: Stack, service: str) -> Iterator[Mount]:
+def _moved_mounts(name: str, stack: Stack, service: str) -> Iterator[ServiceMount]:
     """Yield the mounts of `service` whose files are in the mirror or in the release of the module `name`."""
     places = {data.mount["target"]: data.place for data in stack.data_mounts() if data.service == service}
     for mount in stack.mounts(service):

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import filecmp
 import hashlib
 import json
 import os
@@ -17,7 +18,7 @@ from typing import Any
 from farmd.base import programs
 from farmd.base.files.mount_table import MountTable
 from farmd.compose import node_files
-from farmd.compose.engine import FOLDER_LABEL, PROJECT_LABEL, Described, Engine, service_of
+from farmd.compose.engine import FOLDER_LABEL, PROJECT_LABEL, ContainerEngine, Described, service_of
 from farmd.compose.runner import compose_failure
 from farmd.compose.stack import Stack
 from farmd.config import stacks
@@ -40,7 +41,7 @@ _WARNING = re.compile(r'level=warning msg="(.*)"$', re.MULTILINE)
 class PlainProject:
     """A user's `folder`, as a plain Compose runs it. An empty `name` is left to Compose."""
 
-    engine: Engine
+    engine: ContainerEngine
     folder: Path
     name: str = ""
 
@@ -73,9 +74,9 @@ def has_compose_file(folder: Path) -> bool:
     return any(os.path.exists(folder / name) for name in COMPOSE_FILES)
 
 
-def engine_for(folder: Path) -> Engine:
+def engine_for(folder: Path) -> ContainerEngine:
     """Return the engine that has containers of the project in `folder`, or else the first that is installed."""
-    installed = [engine for engine in map(Engine, stacks.ENGINES) if engine.is_installed]
+    installed = [engine for engine in map(ContainerEngine, stacks.ENGINES) if engine.is_installed]
     if not installed:
         raise OSError("neither Docker nor Podman is installed")
     for engine in installed[1:]:
@@ -84,7 +85,7 @@ def engine_for(folder: Path) -> Engine:
     return installed[0]
 
 
-def require_compose(engine: Engine) -> None:
+def require_compose(engine: ContainerEngine) -> None:
     """Raise OSError unless `engine` answers, and has a Docker Compose that is new enough."""
     if not engine.is_installed:
         raise OSError(f"{engine.name} is not installed")
@@ -176,6 +177,12 @@ def changed_data_folders(stack: Stack, since_ns: int) -> list[PurePath]:
         if source.is_dir() and any(file.lstat().st_mtime_ns > since_ns for file in _files_below(source)):
             changed.append(PurePath(source))
     return changed
+
+
+def has_same_files(folder: Path, released: Path) -> bool:
+    """Return whether `folder` has each file of the folder `released`, with the same content."""
+    names = [str(file.relative_to(released)) for file in _files_below(released) if file.is_file()]
+    return len(filecmp.cmpfiles(folder, released, names, shallow=False)[0]) == len(names)
 
 
 def _files_below(top: Path) -> Iterator[Path]:

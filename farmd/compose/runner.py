@@ -18,7 +18,7 @@ from contextlib import suppress
 
 from farmd.base.terminal import printable_line
 from farmd.compose import data, node_files, override
-from farmd.compose.engine import FOLDER_LABEL, PROJECT_LABEL, Described, Engine, service_of
+from farmd.compose.engine import FOLDER_LABEL, PROJECT_LABEL, ContainerEngine, Described, service_of
 from farmd.compose.images import lacking_images
 from farmd.compose.node_files import StackSettings, StackState
 from farmd.compose.output import ContainerOutput
@@ -45,7 +45,7 @@ class StackRunner:
         self._name = name
         self._stack = stack
         self._settings = settings
-        self._engine = Engine(settings.compose.engine)
+        self._engine = ContainerEngine(settings.compose.engine)
         self._watch = StackWatch(stack)
         self._state = StackState(stack.made_ns, awaited="its containers are starting")
         self._news = threading.Event()
@@ -202,7 +202,7 @@ def compose_failure(errors: str) -> str:
     return printable_line(lines[-1]) if lines else "Compose has failed"
 
 
-def stray_containers(engine: Engine, name: str, compose: stacks.ComposeSettings) -> list[Described]:
+def stray_containers(engine: ContainerEngine, name: str, compose: stacks.ComposeSettings) -> list[Described]:
     """Return the containers that a person's Compose has made for the services of the stack `name`."""
     folder = stacks.release_folder(name) / stacks.PROJECT_FOLDER
     strays = {}
@@ -217,7 +217,7 @@ def stray_containers(engine: Engine, name: str, compose: stacks.ComposeSettings)
     return list(strays.values())
 
 
-def remove_containers(engine: Engine, name: str) -> None:
+def remove_containers(engine: ContainerEngine, name: str) -> None:
     """Remove the containers of the stack `name` with their anonymous volumes, and its networks."""
     for container in engine.containers(PROJECT_LABEL, stacks.project(name)):
         engine.remove(container, with_volumes=True)

@@ -15,7 +15,7 @@ from typing import Any
 
 from farmd.config import stacks
 
-Mount = Mapping[str, Any]
+ServiceMount = Mapping[str, Any]
 """An item of a service's `volumes`, in Compose's long form."""
 
 _REMOTE_TYPES = ("nfs", "nfs4", "cifs", "tmpfs")
@@ -48,7 +48,7 @@ class DataMount:
     """A mount whose files are in the mirror, at the relative path `place`."""
 
     service: str
-    mount: Mount
+    mount: ServiceMount
     place: str
 
     @property
@@ -100,11 +100,15 @@ class Stack:
     @property
     def digest(self) -> str:
         """A checksum of all that the containers get. It does not depend on where the folder lay."""
-        services = {name: {**service, "build": None} for name, service in self.services.items()}
+        services = {name: self.settings_text(name) for name in self.services}
         declared = [self.config.get(key) for key in ("networks", "volumes", "secrets", "configs")]
         images = {service: image.id for service, image in self.images.items()}
         text = json.dumps([services, declared, images, self.private_ports(), self.files_digest], default=str)
         return hashlib.sha256(text.replace(json.dumps(self.folder)[:-1], '"').encode()).hexdigest()
+
+    def settings_text(self, service: str) -> str:
+        """Return the settings of `service` for a comparison. They do not depend on where the folder lay."""
+        return json.dumps({**self.services[service], "build": None}).replace(json.dumps(self.folder)[:-1], '"')
 
     def published_ports(self) -> list[PublishedPort]:
         """Return the ports that the services publish to clients. Those on loopback, or without a number, are not."""
@@ -129,10 +133,10 @@ class Stack:
                 ports += [PublishedPort(name, number, number) for number in sorted(numbers)]
         return ports
 
-    def mounts(self, service: str) -> list[Mount]:
+    def mounts(self, service: str) -> list[ServiceMount]:
         """Return the mounts of `service`, with an anonymous volume for each that only its image declares."""
         settings = self.config["services"][service]
-        mounts: list[Mount] = list(settings.get("volumes", ()))
+        mounts: list[ServiceMount] = list(settings.get("volumes", ()))
         taken = {PurePath(mount["target"]) for mount in mounts}
         taken.update(PurePath(entry.partition(":")[0]) for entry in settings.get("tmpfs", ()))
         if service in self.images and not settings.get("volumes_from"):
@@ -149,7 +153,7 @@ class Stack:
                     mounts.append(DataMount(service, mount, place))
         return mounts
 
-    def _place_of(self, service: str, mount: Mount) -> str:
+    def _place_of(self, service: str, mount: ServiceMount) -> str:
         """Return where below the mirror's folder `mount` of `service` has its files; "" if they are not mirrored."""
         source = mount.get("source", "")
         if mount["type"] == "volume" and not source:

@@ -36,7 +36,7 @@ class ContainerSeen:
 
 
 @dataclass(slots=True)
-class _History:
+class _ContainerHistory:
     """What the watch remembers of one container."""
 
     started: str = ""
@@ -55,7 +55,7 @@ class StackWatch:
 
     def __init__(self, stack: Stack) -> None:
         self._stack = stack
-        self._histories: dict[str, _History] = {}
+        self._histories: dict[str, _ContainerHistory] = {}
 
     def poll(self, now_s: float, containers: Sequence[ContainerSeen]) -> tuple[StackState, list[str]]:
         """Return the state that `containers` show, and the ids of those that are to be started now."""
@@ -83,7 +83,7 @@ class StackWatch:
 
     def _is_due(self, now_s: float, container: ContainerSeen) -> bool:
         """Note a new run or the end of `container`, and return whether its restart is due."""
-        history = self._histories.setdefault(container.id, _History(container.started, now_s))
+        history = self._histories.setdefault(container.id, _ContainerHistory(container.started, now_s))
         if container.started != history.started:
             history.started, history.started_s, history.is_end_counted = container.started, now_s, False
         if not history.is_end_counted and now_s - history.started_s >= _STEADY_S:

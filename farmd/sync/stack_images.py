@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from farmd.base.errors import FarmError, reason
 from farmd.base.phrases import listed
-from farmd.compose.engine import Engine
+from farmd.compose.engine import ContainerEngine
 from farmd.compose.images import lacking_images, prune_images
 from farmd.compose.node_files import load_stack, parse_stack
 from farmd.compose.stack import Stack
@@ -42,7 +42,7 @@ def fetch_images(node: SyncNode, shared: SharedPath, stack: Stack, count: Callab
 
     `count` gets the bytes received. Raises OSError if no node delivers one.
     """
-    engine, name = Engine(shared.engine), shared.application
+    engine, name = ContainerEngine(shared.engine), shared.application
     peers = sorted(peer for peer in node.members - {node.me} if node.settings.holds(peer, shared))
     lacking = lacking_images(engine, name, stack)
     for service in lacking:
@@ -68,7 +68,7 @@ def send_image(node: SyncNode, channel: SyncChannel, call: FetchImage) -> None:
     if shared is None or not call.image_id.isalnum():
         channel.send(call.reply(False))
         return
-    engine, pinned = Engine(shared.engine), f"{stacks.image_repository(shared.application)}:{call.image_id}"
+    engine, pinned = ContainerEngine(shared.engine), f"{stacks.image_repository(shared.application)}:{call.image_id}"
     try:
         has_image = engine.find("images", pinned) is not None
     except OSError as error:
@@ -94,7 +94,7 @@ def prune_old_images(node: SyncNode, tree: SharedTree) -> None:
     """Unpin the images that no kept version of `tree` has. The caller holds the node's lock. Raises OSError."""
     record = node.ledger[tree.path]
     kept = (stack_in(tree.store.manifest(record, version)) for version in record.history)
-    prune_images(Engine(tree.config.engine), tree.config.application, filter(None, kept))
+    prune_images(ContainerEngine(tree.config.engine), tree.config.application, filter(None, kept))
 
 
 def _receive(channel: SyncChannel, count: Callable[[int], None]) -> Iterator[bytes]:

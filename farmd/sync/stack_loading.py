@@ -42,7 +42,7 @@ def load_stack_release(name: str, me: str, daemon: Client, report: Callable[...,
         cause = error.cause
     if cause:
         _report_last_words(unit, report)
-        raise RELEASE_DOES_NOT_START.error(unit=name, me=me, cause=cause)
+        raise RELEASE_DOES_NOT_START.error(unit=unit, me=me, cause=cause)
 
 
 def _is_starting(unit: str) -> bool:

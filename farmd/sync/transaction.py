@@ -18,7 +18,7 @@ from typing import Any, Protocol, Self
 from farmd.base.errors import FarmError
 from farmd.base.files.user_tree import pinned_folder
 from farmd.compat import sync_peers
-from farmd.compose.engine import Engine
+from farmd.compose.engine import ContainerEngine
 from farmd.compose.images import lacking_images
 from farmd.config.module.sharing import CERTBOT_FOLDER
 from farmd.findings.catalogue.sync import (
@@ -260,7 +260,7 @@ class Transaction:
             if images := fetch_images(self._node, shared, stack, counter.count):
                 self._report("images", images=images, bytes=counter.bytes)
         elif stack:
-            lacking_images(Engine(shared.engine), shared.application, stack)  # It pins those that are here.
+            lacking_images(ContainerEngine(shared.engine), shared.application, stack)  # It pins those that are here.
 
     def _find_loads(self, plan: _PathPlan) -> None:
         """Record in `plan` which services and release commands must load the new files.

@@ -191,6 +191,11 @@ def test_a_deployment_says_that_it_restarts_and_a_broken_one_is_undone(lab):
     assert ("it is down while it restarts" in text, "data are not rolled back" in text) == (True, True), text
     assert page(lab) == "2\n"
 
+    stacks.write(lab, {".env": "GREETING=hello\n", "conf/motto": "buy less\n"})
+    plan = ctl(lab, "node1", f"deploy {FOLDER} --dry-run")
+    stacks.write(lab, {name: FILES[name] for name in (".env", "conf/motto")})
+    assert "web: other settings mounted files have changed" in plan
+
     stacks.write(lab, {"Dockerfile": FILES["Dockerfile"].replace('/www"]', '/nothing"]')})
     status, text = farmctl(lab, "node1", f"deploy {FOLDER}")
     stacks.write(lab, {"Dockerfile": FILES["Dockerfile"]})
@@ -253,8 +258,14 @@ def test_the_removal_gives_the_data_back_to_a_plain_compose(lab):
     status, text = farmctl(lab, "node1", "module remove shop --yes")
     assert (status != 0, "Run the command on node2" in text) == (True, True), text
 
+    sh(lab, "node2", f"cp -a /srv/farm-compose/shop/release/project {FOLDER}")
+    stacks.write(lab, {"conf/motto": "stale\n"}, node="node2")
+    sh(lab, "node2", "tar -cT /dev/null | docker import - postgres:latest")
+
     text = ctl(lab, "node2", "module remove shop --yes")
 
+    assert f"{FOLDER} differs from the release" in text
+    assert sh(lab, "node2", "cat /srv/farm-compose/shop/set-aside-*/conf/motto") == "buy more\n"
     assert f"cd {FOLDER} && docker compose up -d" in text
     compose(lab, "node2", "up --detach --wait")
     assert orders(lab, address="10.77.0.12") == before

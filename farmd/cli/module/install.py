@@ -47,7 +47,7 @@ AddArgument = Annotated[
     ),
 ]
 VipOption = Annotated[str, typer.Option("--vip", metavar="ADDRESS", help="Template: its virtual IP")]
-FolderArgument = Annotated[
+ComposeFolderArgument = Annotated[
     Path | None,
     typer.Argument(metavar="[DIR]", readable=False, help="Template compose: the folder of the Compose file"),
 ]
@@ -191,7 +191,7 @@ def print_module_warning(finding: Finding) -> None:
 def add(
     session: Session,
     source: AddArgument = None,
-    folder: FolderArgument = None,
+    folder: ComposeFolderArgument = None,
     settings: SetOption = None,
     vip: VipOption = "",
     service: ServiceOption = None,

@@ -13,7 +13,7 @@ from farmd.base import programs
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.net.codec import to_json
 from farmd.compose import node_files
-from farmd.compose.engine import PROJECT_LABEL, Engine, name_of
+from farmd.compose.engine import PROJECT_LABEL, ContainerEngine, name_of
 from farmd.compose.guard import guard_rules
 from farmd.compose.images import lacking_images
 from farmd.compose.runner import stray_containers
@@ -94,7 +94,7 @@ class ComposeStacks(Controller):
     async def _examine(self, module: ModuleConfig) -> list[Finding]:
         """Return what would keep `module` from starting here, and remove containers that have outlived its unit."""
         assert module.compose is not None
-        name, engine = module.name, Engine(module.compose.engine)
+        name, engine = module.name, ContainerEngine(module.compose.engine)
         about = {"module": name, "node": self._me}
         found = []
         try:

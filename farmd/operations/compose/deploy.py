@@ -16,7 +16,7 @@ from farmd.apps.translation import module_values
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.phrases import listed
 from farmd.base.terminal import printable
-from farmd.compose.engine import Engine
+from farmd.compose.engine import ContainerEngine
 from farmd.compose.node_files import parse_stack
 from farmd.compose.stack import Stack
 from farmd.compose.translation import served_ports, with_private_ports, with_rules
@@ -162,7 +162,7 @@ def _update(deployment: StackRun) -> Steps[Progress]:
     wanted = images.uploaded_images(name, Path(order.archive)) if order.archive else order.images
     if wanted and old:
         images.refuse_unfit(name, old, wanted, is_restricted=order.is_restricted)
-        new, source = yield from images.release_with(name, Engine(compose.engine), old, wanted)
+        new, source = yield from images.release_with(name, ContainerEngine(compose.engine), old, wanted)
         release = replace(release, source=source, is_unpacked=True, note=release.note or " ".join(wanted.values()))
     elif release.action == "deploy" and not wanted:
         new = _stack_in(release.source)

@@ -15,7 +15,7 @@ from farmd.base.errors import reason_and_file
 from farmd.base.phrases import listed
 from farmd.base.terminal import printable
 from farmd.compose import data, node_files
-from farmd.compose.engine import Engine, split_image_name
+from farmd.compose.engine import ContainerEngine, split_image_name
 from farmd.compose.images import stack_image
 from farmd.compose.review import root_grant
 from farmd.compose.stack import Stack, StackImage
@@ -60,7 +60,9 @@ def refuse_unfit(name: str, stack: Stack, images: Mapping[str, str], *, is_restr
             raise STACK_NOT_PERMITTED.error(application=name, cause=f"{service} could become root by {grant}")
 
 
-def release_with(name: str, engine: Engine, stack: Stack, images: Mapping[str, str]) -> Steps[tuple[Stack, str]]:
+def release_with(
+    name: str, engine: ContainerEngine, stack: Stack, images: Mapping[str, str]
+) -> Steps[tuple[Stack, str]]:
     """Pull `images`, and return the live `stack` of the module `name` with them, and the folder of that release.
 
     The folder is for `archive.remove_unpacked`. Raises FarmError.
@@ -80,7 +82,7 @@ def release_with(name: str, engine: Engine, stack: Stack, images: Mapping[str, s
     return stack, str(target)
 
 
-def _pull(engine: Engine, service: str, name: str) -> Steps[StackImage]:
+def _pull(engine: ContainerEngine, service: str, name: str) -> Steps[StackImage]:
     """Pull the image `name` for `service`. If that fails, one of that name on this node is taken, with a warning."""
     yield Progress("pull", f"pulling {name}")
     pull = partial(programs.run, [engine.compose_argv[0], "pull", "--", name], _PULL_S, environment=engine.environment)

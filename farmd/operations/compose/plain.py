@@ -11,7 +11,7 @@ from pathlib import Path
 from farmd.base.clock import utc_text
 from farmd.base.phrases import in_bytes
 from farmd.compose import data, reading
-from farmd.compose.engine import Engine, service_of
+from farmd.compose.engine import ContainerEngine, service_of
 from farmd.compose.reading import PlainProject
 from farmd.compose.stack import Stack
 from farmd.config import stacks
@@ -22,7 +22,7 @@ _SPARE_BYTES = 256 << 20
 
 def plain_project(engine: str, stack: Stack) -> PlainProject:
     """Return the user's own project, from which `stack` was first made."""
-    return PlainProject(Engine(engine), Path(stack.home), stack.config["name"])
+    return PlainProject(ContainerEngine(engine), Path(stack.home), stack.config["name"])
 
 
 def running_services(project: PlainProject, stack: Stack) -> list[str]:
@@ -47,13 +47,22 @@ def take_data(name: str, project: PlainProject, stack: Stack) -> Steps[None]:
     yield from slow_call(partial(data.copy_in, name, places), "the copy of the data")
 
 
-def prepare_return(name: str, project: PlainProject, stack: Stack) -> None:
-    """Make sure that this node has a folder and images for the plain `project` of the module `name`. Raises OSError."""
+def prepare_return(name: str, project: PlainProject, stack: Stack) -> Path | None:
+    """Give the plain `project` a folder, and the images that the module `name` has run. Raises OSError.
+
+    A folder with other files than the release stays as it is. Then the result is a copy of the release's folder.
+    """
+    released = stacks.release_folder(name) / stacks.PROJECT_FOLDER
     if not reading.has_compose_file(project.folder):
-        data.copy(stacks.release_folder(name) / stacks.PROJECT_FOLDER, project.folder)
+        data.copy(released, project.folder)
     for service, image in stack.images.items():
-        if "@" not in image.name and not project.engine.find("images", image.name):
+        if "@" not in image.name:  # An older image under that name might not read the data.
             project.engine.tag(stack.pinned_name(name, service), image.name)
+    if reading.has_same_files(project.folder, released):
+        return None
+    kept = _aside(name)
+    data.copy(released, kept)
+    return kept
 
 
 def give_data_back(name: str, project: PlainProject, stack: Stack, *, only_anonymous: bool = False) -> Steps[Path]:

@@ -30,8 +30,7 @@ def remove_stack(cluster: Clients, name: str, text: str, remove: Callable[[], St
         stack = load_stack(name)
         if stack and stack.is_mirrored:
             _require_primary(cluster, name)
-        if stack:
-            plain.prepare_return(name, plain.plain_project(engine, stack), stack)
+        released = plain.prepare_return(name, plain.plain_project(engine, stack), stack) if stack else None
     except OSError as error:
         values = {"doing": "the way back", "cause": printable(reason_and_file(error)), "step": "Nothing has changed"}
         raise findings.STACK_FAILED.error(module=name, **values) from error
@@ -53,6 +52,9 @@ def remove_stack(cluster: Clients, name: str, text: str, remove: Callable[[], St
             raise findings.STACK_FAILED.error(module=name, **values) from error
         kept = f". Its data are back in its volumes and folders on this node. Both nodes keep a copy in {data}"
         kept += f", and what the volumes held before is in {aside}" if aside.exists() else ""
+    if released:
+        warning = f"{stack.home} differs from the release that has run, which is kept in {released}. Compare them first"
+        yield Progress("kept", warning, kind="warning")
     yield module_done(
         f"module {name} is removed{kept}.\nTo go on without farmd: cd {stack.home} && {engine} compose up -d"
     )

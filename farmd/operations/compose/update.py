@@ -12,7 +12,7 @@ from farmd.base.errors import FarmError
 from farmd.base.phrases import listed
 from farmd.base.terminal import printable
 from farmd.compose import reading, review
-from farmd.compose.engine import Engine
+from farmd.compose.engine import ContainerEngine
 from farmd.compose.reading import PlainProject
 from farmd.compose.stack import Stack, StackImage
 from farmd.config import stacks
@@ -38,9 +38,9 @@ def update_stacks(
     folder, texts = Path(order.source), module_texts(cluster)
     modules = release.stack_modules(texts)
     if module:
-        project = PlainProject(Engine(modules[module].engine), folder, modules[module].project)
+        project = PlainProject(ContainerEngine(modules[module].engine), folder, modules[module].project)
     else:
-        project = PlainProject(Engine(next(iter(modules.values())).engine), folder)
+        project = PlainProject(ContainerEngine(next(iter(modules.values())).engine), folder)
     config = yield from release.read_config(project)
     names = [module] if module else [name for name, compose in modules.items() if compose.project == config["name"]]
     if not names:
@@ -49,7 +49,7 @@ def update_stacks(
     changed: dict[str, tuple[Stack, Stack | None]] = {}
     for name in sorted(names, key=lambda name: values[name].get("mode") != "mirror"):
         require_holder(cluster, name, texts[name])
-        project = PlainProject(Engine(modules[name].engine), folder, config["name"])
+        project = PlainProject(ContainerEngine(modules[name].engine), folder, config["name"])
         earlier = released_stack(cluster, name)
         is_mirrored = values[name].get("mode") == "mirror"
         stack = release.draft_stack(project, config, modules[name].services, is_mirrored=is_mirrored)
@@ -101,6 +101,10 @@ def _differences(name: str, stack: Stack, earlier: Stack | None) -> Iterator[str
     for service, image in stack.images.items():
         if service not in before or before[service].id != image.id:
             yield f"  {service}: the image {image.name} ({image.id.removeprefix('sha256:')[:12]})"
+        if earlier and service in before and earlier.settings_text(service) != stack.settings_text(service):
+            yield f"  {service}: other settings"
+    if earlier and earlier.files_digest != stack.files_digest:
+        yield "  mounted files have changed"
     yield from (f"  {service} is removed" for service in before if service not in stack.images)
 
 
@@ -115,4 +119,4 @@ def _warnings(stack: Stack, earlier: Stack | None) -> Iterator[str]:
         yield f"each node keeps {listed(own)} for itself, so what is written there reaches no other"
     for folder in reading.changed_data_folders(stack, earlier.made_ns):
         if any(data.mount.get("source") == str(folder) and data.place in places for data in stack.data_mounts()):
-            yield f"containers may write {folder}, so they use the mirror's copy. To deploy it, mount it with `:ro`"
+            yield f"the changes in {folder} are not deployed: containers use the mirror's copy of a writable folder"

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from farmd.compose import data, reading
-from farmd.compose.engine import Engine
+from farmd.compose.engine import ContainerEngine
 from farmd.config import stacks
 from tests.unit.compose.shop import bind, shop
 
@@ -37,7 +37,7 @@ def release(stack):
 
 
 def take_over(stack):
-    places = data.plain_places(Engine("docker"), stack, [])
+    places = data.plain_places(ContainerEngine("docker"), stack, [])
     data.copy_in("shop", places)
     release(stack)
     return places
@@ -84,7 +84,7 @@ def test_a_mounted_file_follows_the_release_unless_a_container_has_changed_it(st
     (tmp_path / "shop/app.conf").write_text("deployed")
     release(stack)
 
-    data.make_missing(Engine("docker"), "shop", stack)
+    data.make_missing(ContainerEngine("docker"), "shop", stack)
 
     assert mirrored.read_text() == after
 

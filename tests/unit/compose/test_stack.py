@@ -98,7 +98,7 @@ def test_the_digest_ignores_the_folder_and_other_modules_services():
     def database(folder="/srv/shop", **changes):
         return shop("db", folder=folder, db={"volumes": [bind(f"{folder}/init", "/init", read_only=True)]}, **changes)
 
-    assert database().digest == database("/root/clone").digest == database(web={"command": ["new"]}).digest
+    assert database().digest == database("/opt/clone").digest == database(web={"command": ["new"]}).digest
     assert database().digest != replace(database(), images={"db": StackImage("postgres:16", "sha256:dd")}).digest
     assert database().digest != replace(database(), files_digest="other").digest
 
