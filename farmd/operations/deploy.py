@@ -119,8 +119,11 @@ KIND = OperationKind(
 )
 
 
-def run_release_order(cluster: Clients, order: ReleaseOrder) -> Steps[None]:
-    """Deploy, publish or roll back shared paths node by node, as `order` says. A failure undoes it on all nodes."""
+def run_release_order(cluster: Clients, order: ReleaseOrder, *, is_first: bool = False) -> Steps[None]:
+    """Deploy, publish or roll back shared paths node by node, as `order` says. A failure undoes it on all nodes.
+
+    If the release `is_first`, nothing can run without it, so the way back waits for no check.
+    """
     pace = RollPace(order.check_timeout_seconds, order.within_seconds, order.force)
     noun = _NOUNS[order.action]
     wanted = {name: getattr(order, name) for name in ("source", "owner", "version", "note", "accept")}
@@ -134,7 +137,7 @@ def run_release_order(cluster: Clients, order: ReleaseOrder) -> Steps[None]:
             if (yield from release.prepare()):
                 roll.what = f"{noun} of {listed(order.paths or release.paths)}"
                 roll.leases.narrow(roll.what, release.paths)
-                rollout = _Rollout(roll, release, order)
+                rollout = _Rollout(roll, release, order, is_first=is_first)
                 yield from rollout.run()
     except FarmError:
         if order.action == "publish" and rollout is not None and rollout.is_rejected:
@@ -163,7 +166,8 @@ def _set_edit_aside(cluster: Clients, paths: list[str], roll: str) -> Steps[None
 class _Rollout:
     """Switches the nodes to a release that all have staged."""
 
-    def __init__(self, roll: Roll, release: StagedRelease, order: ReleaseOrder) -> None:
+    def __init__(self, roll: Roll, release: StagedRelease, order: ReleaseOrder, *, is_first: bool) -> None:
+        self._is_first = is_first
         self._roll = roll
         self._leases = roll.leases
         self._release = release
@@ -303,22 +307,14 @@ class _Rollout:
                     yield from self._roll.take_out(node, is_proven=True, cuts=self._release.is_loaded)
                 if (yield from self._revert(node)):
                     clock.sleep(_RELOAD_S)
-                    yield from self._roll.recover(node, self._failed_before(node))
+                    if not self._is_first:
+                        yield from self._roll.recover(node, self._release.failing.get(node, ()))
                     yield from self._roll.give_back(node)
             except NodeGone:
                 continue  # It reverts by itself.
             except FarmError as error:
                 yield Progress("back", f"on the way back, {error.subject}: {error.cause}", node, kind="warning")
         yield Progress("undone", f"nothing is published: the {self._roll.what} is undone", kind="remark")
-
-    def _failed_before(self, node: str) -> set[tuple[str, str]]:
-        """Return the modules and checks that failed on `node` before the release.
-
-        A node without clients gets those of all nodes: a standby runs no checks, and may have taken over since.
-        """
-        if well_served(self._leases.held[node]):
-            return self._release.failing.get(node, set())
-        return set().union(*self._release.failing.values())
 
     def _revert(self, node: str) -> Steps[bool]:
         """Give `node` its old files again, and return False if the node is gone.
