@@ -144,7 +144,7 @@ def test_a_new_node_gets_folder_and_images(lab, package):
     before = pages(lab)
     ctl(lab, "node1", "node remove node3")
     wipe(lab, "node3")
-    sh(lab, "node3", "docker ps -aq | xargs -r docker rm -f; docker system prune -af; rm -rf /srv/farm-compose")
+    sh(lab, "node3", "systemctl stop farm-compose@shop-web; docker system prune -af; rm -rf /srv/farm-compose")
     install(lab, "node3", package)
     lab.server("node3").run(["ip", "route", "add", "default", "via", str(GATEWAY)])
     invitation = json.loads(sh(lab, "node1", "farmctl --json invite"))["data"]
