@@ -11,6 +11,7 @@ from typing import Annotated
 import typer
 
 from farmd.access.application_secrets import MOST_BYTES
+from farmd.base.errors import ConfigError
 from farmd.cli.operation import AbortOption, AttachOption, ResumeOption, steered
 from farmd.cli.options import CheckTimeoutOption, LastNodeOption, WithinOption
 from farmd.cli.output import print_note
@@ -82,7 +83,13 @@ def _read_env_file(path: Path, application: str) -> dict[str, str]:
         data, path = _read_stdin(application), Path("standard input")
     else:
         data = text_file.read_bytes(path, "Name another file.")
-    if not (variables := parse_env_file(data, path)):
+    try:
+        variables = parse_env_file(data, path)
+    except ConfigError as error:  # With a line as its place, the error would show that line, and so a secret.
+        line = error.problems[0].line
+        cause = f"line {line}: {error.cause}" if line else error.cause
+        raise ConfigError.of_file(path, cause, error.next_step) from None
+    if not variables:
         raise catalogue.ENV_FILE_EMPTY.error(file=path)
     return variables
 
