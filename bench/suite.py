@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The benches that `make figures` runs, with options that fit them into about 85 minutes on two cores."""
+"""The benches that `make figures` runs, with options that fit them into about 90 minutes on two cores."""
 
 from __future__ import annotations
 
@@ -36,6 +36,7 @@ SUITE = (
     SuiteEntry("accepted", 40, "bench.packets.accepted"),
     SuiteEntry("upload", 140, "bench.packets.upload --rounds 40"),
     SuiteEntry("database-failover", 270, "bench.failover.database"),
+    SuiteEntry("compose", 300, "bench.failover.compose"),
     SuiteEntry("mirror-pgbench", 330, "bench.mirror.write --only pgbench"),
     SuiteEntry("mirror-writes", 15, "bench.mirror.write --only writes"),
     SuiteEntry("mirror-small", 35, "bench.mirror.small --turns 10 --files 300"),
