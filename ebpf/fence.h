@@ -7,8 +7,8 @@
 // server. So the new one, which saw every segment, remembers the old one's connections, and wakes their clients.
 //
 // An application also answers at its server's own address, and opens connections itself. These packets are known by
-// their socket's control group, and leave only while the lease runs. A container's have lost their socket, and are known
-// by the bridge through which they came.
+// their socket's control group, and leave only while the lease runs. A container's have lost their socket, and are
+// known by the bridge through which they came.
 //
 // Clients on the server itself reach the VIP through lo, where no XDP filter is. There the fence drops the questions
 // and not the answers: only a question's socket tells a client from a check, which must reach the application always.
