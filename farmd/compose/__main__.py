@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What needs all of root's rights for a stack on a node.
+"""Runs, cleans up after and removes a stack on a node, with all of root's rights.
 
 python -m farmd.compose run NAME       the unit's main process
 python -m farmd.compose clean NAME     after it: removes the containers

@@ -22,17 +22,17 @@ def obstacles(stack: Stack, vips: Collection[str], elsewhere: Collection[str]) -
 
     `elsewhere` are the file's services that other modules run.
     """
-    found = []
+    sentences = []
     for name, service in stack.services.items():
         if name in elsewhere:
-            found.append(f"another module runs {name} already: name the others with --service")
-        found += _network_obstacles(stack, name, service, vips)
-        found += _volume_obstacles(stack, name)
-        found += _split_obstacles(stack, name, service, elsewhere)
+            sentences.append(f"another module runs {name} already: name the others with --service")
+        sentences += _network_obstacles(stack, name, service, vips)
+        sentences += _volume_obstacles(stack, name)
+        sentences += _split_obstacles(stack, name, service, elsewhere)
     for port, count in Counter(port.port for port in stack.private_ports()).items():
         if count > 1:
-            found.append(f"two of its services have port {port}, at one VIP: give each a module and a VIP")
-    return list(dict.fromkeys(found))
+            sentences.append(f"two of its services have port {port}, at one VIP: give each a module and a VIP")
+    return list(dict.fromkeys(sentences))
 
 
 def _network_obstacles(stack: Stack, name: str, service: Mapping[str, Any], vips: Collection[str]) -> Iterator[str]:

@@ -37,7 +37,7 @@ class ContainerSeen:
 
 @dataclass(slots=True)
 class _ContainerHistory:
-    """What the watch remembers of one container."""
+    """The latest start of one container, its ends in a row, and when it is restarted."""
 
     started: str = ""
     started_s: float = 0.0
