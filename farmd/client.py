@@ -68,6 +68,7 @@ if TYPE_CHECKING:
     from farmd.model.restore import RestoreTaskData
     from farmd.model.storydata import StoryData, StoryList
     from farmd.model.sync import SyncData, SyncHistory, SyncJob
+    from farmd.model.upload_folders import KeptFilesData, UndeletedData
     from farmd.model.uploads import UploadedDeploymentData
 
 DEFAULT_TIMEOUT_S = 5.0
@@ -76,6 +77,7 @@ _SEND_S = 60.0
 _ENGINE_S = 30.0
 _UNIT_RESTART_S = 24 * 3600.0
 """Extra time for `restart_unit`, which only the unit's own limits bound."""
+_KEPT_S = 80.0
 _UPLOAD_S = 120.0
 """For each piece of an upload, and for the answer."""
 _PIECE = 1 << 16
@@ -379,6 +381,19 @@ class Client:
     def sync_history(self) -> Answer[SyncHistory]:
         """Return the versions of the shared paths that this node can roll back to."""
         return self._call("GET", "/v1/sync/history", "SyncHistory")
+
+    def kept_uploads(self, path: str, since: int, below: str = "", after: str = "") -> Answer[KeptFilesData]:
+        """Return a page of the files that other nodes have deleted or overwritten in the upload folder `path`.
+
+        `since` is in seconds since 1970. Only names at or `below` one count, and the page begins `after` a name.
+        """
+        body = {"path": path, "since": since, "below": below, "after": after}
+        return self._call("POST", "/v1/upload-folders/kept", "KeptFiles", body, extra_s=_KEPT_S)
+
+    def undelete_uploads(self, path: str, versions: Mapping[str, int]) -> Answer[UndeletedData]:
+        """Bring kept files back into the upload folder `path`. `versions` has the `kept_at` of each name."""
+        body = {"path": path, "versions": dict(versions)}
+        return self._call("POST", "/v1/upload-folders/undelete", "Undeleted", body, extra_s=_KEPT_S)
 
     def proxies(self) -> Answer[dict[str, Any]]:
         """Return what the node's HAProxies make of each application, and whether they have their newest settings."""

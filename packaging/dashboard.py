@@ -229,6 +229,12 @@ def _folded_rows() -> dict[str, list[timeseries.Panel]]:
                     "{{path}} on {{node}}, unpublished": f"farm_sync_local_changes{_NODE}",
                 },
             ),
+            _graph(
+                "Upload folders",
+                "For how long each node has lacked uploads of the others.",
+                "s",
+                {"{{path}} on {{node}}": f"farm_uploads_behind_seconds{_NODE}"},
+            ),
         ],
         "Heartbeats and failovers": [
             _graph(

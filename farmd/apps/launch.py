@@ -14,9 +14,11 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from farmd.apps import layout
+from farmd.apps.upload_links import link_uploads
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.config.app.reader import load_app
 from farmd.config.app.values import WEB, AppConfig
+from farmd.config.upload_folders import application_uploads
 
 _DEFAULTS = {
     "LANG": "C.UTF-8",
@@ -65,6 +67,8 @@ def main(words: Sequence[str]) -> str:
             return "an application does not run as root"
         os.chdir(layout.folder(name))
         app = load_app(Path())
+        for folder in app.uploads:
+            link_uploads(Path(folder), application_uploads(name) / folder)
         if process == WEB:
             write_health_file(app, layout.health_file(name))
         argv = arguments[1:] if process == "run" else argv_of(app, process)

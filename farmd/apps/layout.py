@@ -4,6 +4,7 @@
 /srv/farm/NAME/           root's; only the application's group may enter
 /srv/farm/NAME/release/   the shared path, and what `prepare` builds
 /srv/farm/NAME/home/      `$HOME`, which stays on its node
+/srv/farm/NAME/uploads/   the upload folders, to which the release has links
 """
 
 from __future__ import annotations

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 from farmd.apps import layout
@@ -18,6 +19,7 @@ from farmd.base.errors import ConfigError
 from farmd.config.app.values import WEB, AppConfig, Instances
 from farmd.config.edit import Append, Remove, Set, TomlEdit, edit, values_of
 from farmd.config.toml_text import inline, key_text
+from farmd.config.upload_folders import application_uploads
 from farmd.findings.catalogue.applications import APPLICATION_NAME_TAKEN, NO_FREE_PORT
 
 _HEAD = "# Made from farm-app.toml. A deployment rewrites what that file decides, and keeps the rest.\n"
@@ -29,6 +31,9 @@ def module_changes(app: AppConfig, modules: Mapping[str, str], busy_ports: Colle
     `modules` has the cluster's present texts; "" stands for a module without one, such as a SafeKit package. A new
     application gets none of the `busy_ports`. Raises Refused if a module that was not made for `app` has its name.
     """
+    # A rollback removes no upload folder: the earlier release has the same link, and must find the same files.
+    kept_uploads = module_values(modules.get(app.name, "")).get("uploads", ())
+    app = replace(app, uploads=tuple(dict.fromkeys((*kept_uploads, *app.uploads))))
     jobs_name, jobs_text = layout.jobs_module(app.name), jobs_module_text(app)
     fresh = {app.name: _main_module_text(app, free_site_port(app.name, modules, busy_ports))}
     if jobs_text or application_of(modules.get(jobs_name, "")) == app.name:
@@ -100,7 +105,7 @@ def _main_module_text(app: AppConfig, port: int) -> str:
     services = [layout.unit(app.name, process) for process in (WEB, *(worker.process for worker in workers))]
     site: dict[str, object] = {"hosts": app.hosts, "port": port}
     if app.static:
-        site["static"] = {prefix: str(folder / below) for prefix, below in app.static.items()}
+        site["static"] = {prefix: str(_real_folder(app, below)) for prefix, below in app.static.items()}
     tables: dict[str, Mapping[str, object]] = {
         "[application]": {"name": app.name},
         "[site]": site,
@@ -110,9 +115,16 @@ def _main_module_text(app: AppConfig, port: int) -> str:
     for worker in workers:
         tables[f"[settings.{key_text(layout.unit(app.name, worker.process))}]"] = worker_settings(worker)
     lines = [f"services = {inline(services)}", 'balance = "load"']
+    lines += [f"uploads = {inline(app.uploads)}"] if app.uploads else []
     for header, keys in tables.items():
         lines += ["", header, *(f"{key} = {inline(value)}" for key, value in keys.items())]
     return _HEAD + "\n".join([*lines, ""])
+
+
+def _real_folder(app: AppConfig, name: str) -> Path:
+    """Return where the folder `name` of a release of `app` is, without the link to an upload folder."""
+    is_uploaded = any(Path(name).is_relative_to(uploads) for uploads in app.uploads)
+    return (application_uploads(app.name) if is_uploaded else layout.folder(app.name)) / name
 
 
 def _edits(name: str, present: Mapping[str, Any], fresh: Mapping[str, Any]) -> Iterator[TomlEdit]:
@@ -124,6 +136,8 @@ def _edits(name: str, present: Mapping[str, Any], fresh: Mapping[str, Any]) -> I
     services = [*fresh["services"], *(unit for unit in present.get("services", ()) if not unit.startswith(prefix))]
     if set(services) != set(present.get("services", ())):
         yield Set(("services",), services)
+    if fresh.get("uploads", []) != present.get("uploads", []):
+        yield Set(("uploads",), fresh["uploads"])
     settings = present.get("settings", {})
     for unit in settings:
         if unit.startswith(f"{prefix}worker-") and unit not in services:

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 _library = ctypes.CDLL(None, use_errno=True)
+_NO_NEW_PRIVILEGES = 38
 _CAPABILITY_VERSION_3 = 0x20080522
 _CAPABILITY_SETS = struct.Struct("=6I")
 """Effective, permitted and inheritable: first their low words, then their high words."""
@@ -45,6 +46,12 @@ def file_system_magic(place: Path | int) -> int:
     else:
         call("statfs", os.fsencode(place), answer)
     return int(struct.unpack_from("=q", answer)[0])
+
+
+def drop_capabilities() -> None:
+    """Give up all capabilities of this thread for good, also for the programs that it starts. Raises OSError."""
+    call("prctl", _NO_NEW_PRIVILEGES, 1, 0, 0, 0)
+    call("capset", buffer(struct.pack("=Ii", _CAPABILITY_VERSION_3, 0)), bytes(_CAPABILITY_SETS.size))
 
 
 @contextmanager

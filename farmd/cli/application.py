@@ -3,11 +3,13 @@
 
 from __future__ import annotations
 
+import shlex
 from contextlib import ExitStack
 from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path
 
+from farmd.apps.translation import module_values
 from farmd.base.phrases import some_of
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.base.terminal import printable
@@ -18,6 +20,7 @@ from farmd.cli.session import Session
 from farmd.client import Client
 from farmd.config.app.reader import parse_app, read_app_text
 from farmd.config.app.values import APP_FILE
+from farmd.config.upload_folders import application_uploads
 from farmd.findings.catalogue.applications import APPLICATION_OPTION_UNFIT, BAD_APPLICATION_VIP
 from farmd.model.rolling import APP_CHECK_S, ReleaseOrder
 from farmd.operations import archive, follower
@@ -46,7 +49,7 @@ def deploy_application(
         path = Path(APP_FILE) if release.is_unpacked else folder / APP_FILE
         app = parse_app(text, path)
         if not release.is_unpacked:
-            copied = copy_release(folder, is_built_on_nodes=bool(app.prepare))
+            copied = copy_release(folder, is_built_on_nodes=bool(app.prepare), uploads=app.uploads)
             cleanup.callback(archive.remove_unpacked, str(copied.folder))
             if copied.left_out:
                 print_note(f"the release leaves out {printable(some_of(copied.left_out))}")
@@ -62,6 +65,10 @@ def deploy_application(
         deployment = follower.begin(session, _KIND, AppOrder(app.name, release, vip))
         cleanup.pop_all()  # The deployment may outlast farmctl, and removes the files itself.
     session.follow(follower.follow(session, deployment))
+    for name in set(app.uploads).difference(module_values(before.get(app.name, "")).get("uploads", ())):
+        if any(path.is_file() and not path.name.startswith(".") for path in (folder / name).rglob("*")):
+            copy = shlex.join(["cp", "-a", f"{folder / name}/.", str(application_uploads(app.name) / name)])
+            print_note(printable(f"no deployment brings the files in {name}. To give them to all nodes: {copy}"))
     for module, module_text in session.client().configuration().data["modules"].items():
         if before.get(module) != module_text:
             offer_for_module(session, DEFAULT_CONFIG, module, yes=yes)

@@ -116,6 +116,7 @@ COMMANDS = {
     "module drill": Listed("module.drill", "postgresql", "module"),
     "module backup": Listed("module.backup", "postgresql", "module"),
     "module restore": Listed("module.backup", "postgresql", "module"),
+    "module undelete": Listed("module.undelete", "shop --since 2h", "module"),
     "module edit": Listed("module.authoring", "nginx", "module"),
     "module change": Listed("module.change", "postgresql --add-directory /srv/tablespace", "module"),
     "module new": Listed("module.authoring", "shop"),

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Copies a stack's data into its mirror and back out of it. Nothing of the user's is deleted.
+"""Copies a stack's data into its mirror or its upload folders, and back. Nothing of the user's is deleted.
 
 Its functions raise OSError.
 """
@@ -12,13 +12,14 @@ import json
 import os
 import shutil
 import subprocess
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path, PurePath
 
 from farmd.base import programs
 from farmd.compose.engine import PROJECT_LABEL, ContainerEngine, Described, EngineError, service_of
 from farmd.compose.stack import DataMount, Stack
 from farmd.config import stacks
+from farmd.config.upload_folders import STACK_UPLOADS
 
 _DEPLOYED = "deployed"
 """This folder in the mirror has each single file as the release has last brought it."""
@@ -68,10 +69,10 @@ def copy_in(name: str, places: Mapping[str, Path]) -> None:
     programs.run(["sync", "--file-system", folder]).checked()
 
 
-def copy_out(name: str, places: Mapping[str, Path], aside: Path) -> None:
-    """Copy the data of the stack `name` to its `places`. What is there moves below the folder `aside` first."""
+def copy_out(source: Path, places: Mapping[str, Path], aside: Path) -> None:
+    """Copy a stack's data from `source` to its `places`. What is there moves below the folder `aside` first."""
     for place, path in places.items():
-        if not (mirrored := stacks.data_folder(name) / place).exists():
+        if not (mirrored := source / place).exists():
             continue
         # The folder itself stays: it may be a mount point, or the engine's.
         for entry in list(path.iterdir()) if path.is_dir() else [path] if path.exists() else []:
@@ -106,6 +107,38 @@ def make_missing(engine: ContainerEngine, name: str, stack: Stack) -> None:
         draft.replace(path)
         if path.is_file():
             copy(released, deployed)
+
+
+def plain_upload_places(engine: ContainerEngine, stack: Stack, uploads: Collection[str]) -> dict[str, Path]:
+    """Return where a plain Compose keeps the `uploads` of `stack` on this node. A missing volume is left out."""
+    paths = {}
+    for data in stack.upload_mounts(uploads):
+        if data.mount["type"] == "bind":
+            paths[data.place] = Path(stack.home, data.place)
+        elif described := engine.find("volumes", stack.config["volumes"][data.place]["name"]):
+            paths[data.place] = _volume_path(described)
+    return paths
+
+
+def make_upload_folders(engine: ContainerEngine, name: str, stack: Stack, uploads: Collection[str]) -> None:
+    """Make those `uploads` of the stack `name` that this node lacks, with the files that its containers had so far."""
+    top = STACK_UPLOADS / name
+    for data in stack.upload_mounts(uploads):
+        if (folder := top / data.place).exists():
+            continue
+        top.mkdir(0o700, parents=True, exist_ok=True)
+        _remove(draft := top / f".{_DRAFT}")
+        former = stacks.release_folder(name) / stacks.PROJECT_FOLDER / data.place
+        if data.mount["type"] == "volume":
+            former = plain_upload_places(engine, stack, [data.place]).get(data.place, draft)
+        if former.is_dir():
+            copy(former, draft)
+        else:
+            draft.mkdir(0o755)
+            _fill_from_image(engine, stack.pinned_name(name, data.service), data, draft, stacks.project(name))
+        folder.parent.mkdir(parents=True, exist_ok=True)
+        programs.run(["sync", "--file-system", draft]).checked()
+        draft.replace(folder)
 
 
 def copy(source: Path, target: Path) -> None:

@@ -25,6 +25,8 @@ class StackSettings:
     """By service, the VIP of the other module that runs it."""
     site_port: int = 0
     """The port to which the proxies send requests; 0 without a `[site]`."""
+    uploads: list[str] = field(default_factory=list)
+    """The module's `uploads`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,6 +11,7 @@ from typing import Any
 from farmd.compose.node_files import StackSettings
 from farmd.compose.stack import PublishedPort, ServiceMount, Stack
 from farmd.config import stacks
+from farmd.config.upload_folders import STACK_UPLOADS
 
 HTTP_PORT = 80
 
@@ -58,7 +59,7 @@ def _service_changes(name: str, stack: Stack, settings: StackSettings, service: 
     }
     if "restart_policy" in own.get("deploy", {}):
         changes["deploy"] = {"restart_policy": {"condition": "none"}}
-    if mounts := list(_moved_mounts(name, stack, service)):
+    if mounts := list(_moved_mounts(name, stack, settings, service)):
         changes["volumes"] = mounts
     if (ports := list(_ports(stack, settings, service))) != own.get("ports", []):
         changes["ports"] = _Replacing(ports)
@@ -79,12 +80,13 @@ def _network_changes(name: str, network: str) -> dict[str, object]:
     return {"name": f"{stacks.project(name)}_{network}", "driver_opts": options}
 
 
-def _moved_mounts(name: str, stack: Stack, service: str) -> Iterator[ServiceMount]:
-    """Yield the mounts of `service` whose files are in the mirror or in the release of the module `name`."""
-    places = {data.mount["target"]: data.place for data in stack.data_mounts() if data.service == service}
+def _moved_mounts(name: str, stack: Stack, settings: StackSettings, service: str) -> Iterator[ServiceMount]:
+    """Yield the mounts of `service` whose files are in the mirror, the uploads or the release of the module `name`."""
+    moved = [(data, stacks.data_folder(name)) for data in stack.data_mounts()]
+    moved += [(data, STACK_UPLOADS / name) for data in stack.upload_mounts(settings.uploads)]
+    sources = {data.mount["target"]: str(top / data.place) for data, top in moved if data.service == service}
     for mount in stack.mounts(service):
-        if place := places.get(mount["target"]):
-            source = str(stacks.data_folder(name) / place)
+        if source := sources.get(mount["target"]):
             yield {"type": "bind", "source": source, "target": mount["target"], "read_only": "read_only" in mount}
         elif mount["type"] == "bind" and stack.in_folder(mount["source"]) is not None:
             yield {**mount, "source": _released(name, stack, mount["source"])}

@@ -93,13 +93,17 @@ def _is_same_everywhere(stack: Stack, source: str) -> bool:
     return stack.in_folder(source) is None and source not in stack.data_binds
 
 
-def unshared_data(stack: Stack) -> list[str]:
-    """Return the volumes and folders that the containers of `stack` can write, if each node has its own."""
+def unshared_data(stack: Stack, uploads: Collection[str] = ()) -> list[str]:
+    """Return the volumes and folders that the containers of `stack` can write, if each node has its own.
+
+    `uploads` are those of its module.
+    """
     places = []
+    uploaded = {*uploads, *(data.mount["source"] for data in stack.upload_mounts(uploads))}
     for service in () if stack.is_mirrored else stack.images:
         for mount in stack.mounts(service):
             source = mount.get("source", "")
-            if mount.get("read_only") or mount["type"] not in ("volume", "bind"):
+            if mount.get("read_only") or mount["type"] not in ("volume", "bind") or source in uploaded:
                 continue
             if not source:
                 places.append(f"the anonymous volume {mount['target']} of {service}")

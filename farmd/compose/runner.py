@@ -96,6 +96,7 @@ class StackRunner:
                 self._engine.remove(container)
             self._engine.remove_networks(self._settings.compose.project)
         data.make_missing(self._engine, self._name, self._stack)
+        data.make_upload_folders(self._engine, self._name, self._stack, self._settings.uploads)
 
     def _start_containers(self) -> None:
         """Have Compose start the containers that do not run, in the order of their dependencies."""

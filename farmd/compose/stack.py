@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import PurePath
 from typing import Any
@@ -45,7 +45,7 @@ class PublishedPort:
 
 @dataclass(frozen=True, slots=True)
 class DataMount:
-    """A mount whose files are in the mirror, at the relative path `place`."""
+    """A mount whose files are in the mirror or in an upload folder, at the relative path `place`."""
 
     service: str
     mount: ServiceMount
@@ -151,6 +151,20 @@ class Stack:
             for mount in self.mounts(service):
                 if place := self._place_of(service, mount):
                     mounts.append(DataMount(service, mount, place))
+        return mounts
+
+    def upload_mounts(self, names: Collection[str]) -> list[DataMount]:
+        """Return the mounts of the volumes and of the project's folders with these `names`, each with that name as its
+        place.
+        """
+        mounts = []
+        for service in self.images:
+            for mount in self.mounts(service):
+                source = mount.get("source", "")
+                is_whole_volume = mount["type"] == "volume" and not mount.get("volume", {}).get("subpath")
+                name = source if is_whole_volume else str(self.in_folder(source)) if mount["type"] == "bind" else ""
+                if name in names:
+                    mounts.append(DataMount(service, mount, name))
         return mounts
 
     def _place_of(self, service: str, mount: ServiceMount) -> str:

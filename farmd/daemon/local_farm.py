@@ -42,6 +42,7 @@ from farmd.daemon.modules.rolling import RollingNode
 from farmd.daemon.modules.secrets import ApplicationSecrets
 from farmd.daemon.modules.shared_paths import SharedPaths
 from farmd.daemon.modules.stacks import ComposeStacks
+from farmd.daemon.modules.upload_folders import UploadFolders
 from farmd.daemon.network.balancing import LoadBalancing
 from farmd.daemon.network.bgp import BgpAnnouncer, BgpMonitor
 from farmd.daemon.network.blocking import ClientBlocks
@@ -184,6 +185,7 @@ class LocalFarm:
         daemon.add(ComposeStacks(config, emit))
         gate = self._modules.prerequisites.sync_gate
         daemon.add(SharedPaths(config, configs.current.ring, engine, self._eligibility, daemon, gate))
+        daemon.add(UploadFolders(config, self._hash_key, engine, self._eligibility, nodes, emit))
         if registers is not None:
             daemon.add(registers)
             daemon.add(RegisterMonitor(config, keys, engine.report, emit))

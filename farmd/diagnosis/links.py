@@ -37,6 +37,7 @@ from farmd.findings.catalogue import (
     sync,
     traffic,
     updates,
+    upload_folders,
 )  # fmt: skip
 from farmd.findings.finding import FindingKind
 
@@ -128,7 +129,7 @@ _OLD_FILES = codes(
 )
 _FAILS_CLIENTS = codes(balancing.NODE_FAILS_CLIENTS, balancing.NODE_SLOW, balancing.SHARE_RETURNING)
 WITHOUT_CLIENTS = NOT_ANSWERING | WITHOUT_LEASE | _OLD_FILES | _FAILS_CLIENTS | codes(
-    balancing.CLIENTS_GET_ERRORS, modules.MODULE_NOT_IN_FORCE
+    balancing.CLIENTS_GET_ERRORS, modules.MODULE_NOT_IN_FORCE, upload_folders.UPLOADS_BEHIND
 )
 _UNREAD_LOG = codes(access_logs.ACCESS_LOG_UNREADABLE, access_logs.ACCESS_LOG_NOT_UNDERSTOOD)
 STOPPING = WITHOUT_CLIENTS | WITHOUT_REPLICA | _UNREPLICATED | codes(traffic.GROUP_UNSERVED, traffic.MODULE_UNSERVED)
@@ -157,6 +158,9 @@ LINKS = (
     # Shared paths
     CausalLink(codes(sync.SYNC_PEER_SILENT, sync.SYNC_PEER_BEHIND), WITHOUT_LEASE | _OLD_FILES),
     CausalLink(codes(sync.SYNC_UNCONFIRMED), WITHOUT_LEASE | codes(sync.SYNC_AGENT_DOWN)),
+    CausalLink(codes(upload_folders.UPLOADS_BEHIND), WITHOUT_LEASE | codes(
+        upload_folders.UPLOADS_HALTED, upload_folders.UPLOADS_DISK_FULL, upload_folders.UPLOAD_FILES_FAIL
+    )),
     # Mirrors
     CausalLink(_PEER_MISSED, codes(members.NODE_FAILED), is_repetition=True),
     CausalLink(codes(host.MIRROR_PORT_CLOSED), _NO_AGENT, LinkScope.PAIR),

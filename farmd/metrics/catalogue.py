@@ -133,6 +133,12 @@ _SPECS = (
     _gauge("farm_sync_version", ("path",), "The version of a shared path on this node; 0: none yet."),
     _gauge("farm_sync_current", ("path",), "1 unless a shared path keeps clients from this node."),
     _gauge("farm_sync_local_changes", ("path",), "Names that were changed on this node only."),
+    # This node's upload folders.
+    _gauge("farm_uploads_current", ("path",), "1 while an upload folder is exchanged, and keeps no clients away."),
+    _gauge("farm_uploads_behind_seconds", ("path",), "For how long this node has lacked what a living node has."),
+    _gauge("farm_uploads_lacking_files", ("path",), "Files and deletions of other nodes that are still to apply."),
+    _gauge("farm_uploads_free_bytes", ("path",), "Free room on the disk of an upload folder."),
+    _gauge("farm_uploads_conflicts", ("path",), "Losers of conflicts that this node keeps."),
     # What happened, counted on this node; goes on over restarts of farmd.
     _counter("farm_views_started_total", (), "Views that started on this node."),
     _counter("farm_membership_changes_total", ("reason",), "What new views changed, by reason."),

@@ -270,6 +270,14 @@ def _applications(status: FarmStatus) -> Samples:
         yield "farm_sync_version", (path["path"],), path["version"]
         yield "farm_sync_current", (path["path"],), path["state"] in FIT_STATES
         yield "farm_sync_local_changes", (path["path"],), path["change_count"]
+    for folder in status.get("uploads", ()):
+        labels = (folder["path"],)
+        yield "farm_uploads_current", labels, folder["state"] == "current"
+        yield "farm_uploads_behind_seconds", labels, folder["behind_seconds"]
+        if folder["state"] in ("current", "behind"):  # Else nothing was counted.
+            yield "farm_uploads_lacking_files", labels, folder["lacking_files"]
+            yield "farm_uploads_free_bytes", labels, folder["free_bytes"]
+            yield "farm_uploads_conflicts", labels, folder["conflicts"]
     for mirror in (candidate for candidate in status.get("mirrors", ()) if candidate["wanted"]):
         yield "farm_mirror_serving", (mirror["name"],), mirror["serving"]
         yield "farm_mirror_in_sync", (mirror["name"],), mirror["in_sync"]

@@ -15,6 +15,7 @@ from farmd.model.measured.proxy import ProxyData
 from farmd.model.refusals import LimitData
 from farmd.model.storydata import StoryData
 from farmd.model.sync import ReleaseData, SyncData
+from farmd.model.upload_folders import UploadFolderData
 
 
 class ErrorData(TypedDict):
@@ -680,6 +681,7 @@ class FarmStatus(TypedDict):
     """The newest failovers that this node reports, without their rows."""
     sync: NotRequired[list[SyncData]]
     """One entry if the cluster has shared paths."""
+    uploads: NotRequired[list[UploadFolderData]]
     verdict: NotRequired[list[dict[str, Any]]]
     """For other nodes: one entry, with the faults that people have been told of."""
 

@@ -23,7 +23,14 @@ from farmd.config.edit import Set, edit
 from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module import store
-from farmd.config.module.extend import affinity_of, extended, with_access_logs, with_affinity, with_data_settings
+from farmd.config.module.extend import (
+    affinity_of,
+    extended,
+    with_access_logs,
+    with_affinity,
+    with_data_settings,
+    with_uploads,
+)
 from farmd.config.module.folder import MODULES, check_name, load_any, load_modules
 from farmd.config.module.reader import MODULE_FILE
 from farmd.config.module.review import review
@@ -224,6 +231,7 @@ def _write_planned(
         before = read_text(target / MODULE_FILE)
         text = extended(before, with_affinity(text, affinity_of(load_any(target))), target / MODULE_FILE)
     text = with_affinity(with_access_logs(text, template.access_log), template.affinity)
+    text = with_uploads(text, template.uploads)
     target.mkdir(exist_ok=True)
     (target / MODULE_FILE).write_text(text := with_data_settings(text, *data_settings))
     return [] if text == before or template.nodes else planned["notes"]

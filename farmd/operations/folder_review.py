@@ -120,7 +120,9 @@ class FolderRequest:
         known, publisher = [shared.path for shared in now.config.shared], self.cluster.on(order.publisher)
         unpublished = yield from apply_folder.unpublished_paths(publisher, known, apply_folder.ANSWER_S)
         unpublished += [shared.path for shared in staged.config.shared if shared.path not in known]
-        restores = rebuild.plan_restores(staged.config, order.first_primaries, unpublished)
+        in_use = {folder.path for folder in now.config.uploads}
+        new_uploads = [str(folder.path) for folder in staged.config.uploads if folder.path not in in_use]
+        restores = rebuild.plan_restores(staged.config, order.first_primaries, unpublished, new_uploads)
         older = [module for module, _ in mirrors if module.name not in (*order.first_primaries, *staged.lacking)]
         return replace(order, restores=tuple(restores)), rebuild.unconfirmed_mirrors(self.cluster, older)
 

@@ -25,6 +25,7 @@ from farmd.config.module.extend import (
     with_access_logs,
     with_affinity,
     with_data_settings,
+    with_uploads,
 )
 from farmd.config.module.folder import MODULES, load_any
 from farmd.config.module.reader import MODULE_FILE, parse_module
@@ -70,6 +71,8 @@ class NewModule:
     ack: str = ""
     backup: Mapping[str, object] = field(default_factory=dict)
     """The keys of the `[backup]` table of a module from a template."""
+    uploads: tuple[str, ...] = ()
+    """More upload folders for a module from a template, or for a stack."""
 
 
 def add_module(cluster: Clients, config: Path, new: NewModule, operator: Operator) -> Steps[None]:
@@ -86,7 +89,7 @@ def add_module(cluster: Clients, config: Path, new: NewModule, operator: Operato
     with store.undone_if_refused(config, name):
         if not is_source(source):
             yield from _add_from_template(cluster, config, new, name, operator)
-        elif wanted == ReadyOptions() and not (new.access_logs or new.affinity or new.ack or new.backup):
+        elif wanted == ReadyOptions() and not (new.access_logs or new.affinity or new.ack or new.backup or new.uploads):
             findings: list[Finding] = []
             try:
                 store.add(config, source.absolute(), new.macros, name, findings.append)
@@ -138,7 +141,7 @@ def _add_from_template(cluster: Clients, config: Path, new: NewModule, name: str
     wanted = new.wanted
     plan = plan_with_open_port(operator, lambda: plan_module(cluster, source.name, name, wanted))
     current = config.absolute().parent / MODULES / name
-    plan["text"] = with_access_logs(plan["text"], new.access_logs)
+    plan["text"] = with_uploads(with_access_logs(plan["text"], new.access_logs), new.uploads)
     plan["text"] = with_affinity(plan["text"], _affinity(config, current, plan["text"], new, operator))
     plan["text"] = with_data_settings(plan["text"], name, new.ack, new.backup)
     with drafted(current, plan["text"], new) as draft:

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from farmd.base.terminal import printable
 from farmd.findings.catalogue import sync
+from farmd.findings.catalogue.upload_folders import UPLOADS_BEHIND
 from farmd.model.answers import FarmStatus, ModuleData
 from farmd.operations.clients import Clients
 from farmd.operations.module_condition import condition, start_failure
@@ -65,7 +66,7 @@ def _lacks_of(status: FarmStatus, modules: list[ModuleData]) -> dict[str, str]:
     """Return a sentence for each of `modules` that is not ready, by name; and under "" one for missing shared files."""
     lacks: dict[str, str] = {}
     for problem in status["problems"]:
-        if any(kind.matches(problem) for kind in _FILES):
+        if any(kind.matches(problem) for kind in (*_FILES, UPLOADS_BEHIND)):
             lacks.setdefault("", printable(problem["text"]))
     for module in modules:
         is_ready = module["serving"] or (module["mode"] != "farm" and module["wanted"] and _stands_by(module))
@@ -91,6 +92,8 @@ def _is_coming(module: ModuleData) -> bool:
 
 
 def _are_files_coming(status: FarmStatus) -> bool:
-    """Return whether the node fetches or prepares shared files, without a failure so far."""
+    """Return whether the node fetches or prepares shared files or uploads, without a failure so far."""
     paths = [path for data in status.get("sync", ()) for path in data["paths"]]
+    if any(folder["state"] in ("behind", "starting") for folder in status.get("uploads", ())):
+        return True
     return any(path["state"] in ("behind", "not-reloaded") and not path["cause"] for path in paths)

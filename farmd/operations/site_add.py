@@ -10,6 +10,7 @@ from pathlib import Path
 
 from farmd.config.edit import Append, Set, edit
 from farmd.config.module import store
+from farmd.config.module.extend import with_uploads
 from farmd.config.module.folder import MODULES, load_modules
 from farmd.config.module.proxy_text import PROXY_MODULE
 from farmd.config.module.reader import MODULE_FILE, parse_module
@@ -38,7 +39,7 @@ def add_site(cluster: Clients, config: Path, new: NewModule, operator: Operator)
         raise HOSTS_WITHOUT_MODULE.error(module=name)
     if module.application:
         raise HOSTS_OF_APPLICATION.error(module=name)
-    site_text = _with_site(module, new.wanted.hosts, int(port))
+    site_text = with_uploads(_with_site(module, new.wanted.hosts, int(port)), new.uploads)
     proxy_folder = config.absolute().parent / MODULES / proxy
     with drafted(proxy_folder, plan["text"], new) as proxy_draft:
         changes = _difference(module.folder, site_text) + _difference(

@@ -19,6 +19,7 @@ from farmd.model.cluster.nodes import NodeId
 from farmd.model.network.rules import Address, Affinity
 from farmd.proxy.redirects import redirect_rules
 from farmd.proxy.routing import DRAWS, ProxyRouting
+from farmd.uploads.names import NEVER_SERVED
 
 CONFIG_FILE = "haproxy.cfg"
 FIRST_CHOICES = "first-choices.map"
@@ -166,6 +167,8 @@ _NO_RETRY = f"""
     acl no_retry path -m beg -f {NO_RETRY_LIST}
     acl no_retry path,url_dec -m beg -f {NO_RETRY_LIST}
     http-request set-var(txn.once) bool(1) if no_retry"""
+_HIDE_SYNCTHING = f"""
+    http-request return status 404 if {{ path,url_dec -m sub {" ".join(NEVER_SERVED)} }}"""
 _REFUSE_BLOCKED = f"""
     acl farmd_blocked src,map_ip({BLOCKED}) -m str {LISTED}
     acl farmd_passing src,map_ip({PASSING}) -m str {LISTED}
@@ -283,6 +286,7 @@ def render(site: ProxySite, routings: Routings, digest: str, *, has_certificates
     backends = [_backend_sections(site, upstream, routings) for upstream in site.upstreams]
     default = next((ProxyBackends.of(upstream).requests for upstream in site.upstreams if upstream.is_default), "")
     set_cookie = _SET_COOKIE.format(name=settings.cookie, secure="; Secure" * site.has_tls) if settings.cookie else ""
+    has_uploads = any(upstream.has_uploads for upstream in site.upstreams)
     return _TEXT.format(
         module=site.module,
         digest=digest,
@@ -303,7 +307,7 @@ def render(site: ProxySite, routings: Routings, digest: str, *, has_certificates
         draws=DRAWS,
         first_choices=FIRST_CHOICES,
         if_drawn=f" unless {{ req.cook({settings.cookie}) -m found }}" if settings.cookie else "",
-        more_rules=set_cookie + (_NO_RETRY if settings.no_retry else ""),
+        more_rules=set_cookie + (_NO_RETRY if settings.no_retry else "") + (_HIDE_SYNCTHING if has_uploads else ""),
         default_backend=default or _NOT_FOUND,
         frontend_lines=frontend_lines,
         choose_backend="\n".join(f"    {line}" for line in _backend_rules(site)),

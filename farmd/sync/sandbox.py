@@ -61,13 +61,13 @@ def confined(work: Callable[[], _T], *writable: Path, exchanges_in: Path | None 
 
     def run() -> _T:
         """Restrict this thread's writes, and do the work."""
-        _restrict(writable, exchanges_in)
+        restrict_writes(writable, exchanges_in)
         return work()
 
     return in_thread(run).result()
 
 
-def _restrict(writable: Sequence[Path], exchanges_in: Path | None) -> None:
+def restrict_writes(writable: Sequence[Path], exchanges_in: Path | None = None) -> None:
     """Limit this thread's writes to the folders `writable` with Landlock; do nothing if the kernel cannot.
 
     In `exchanges_in`, the thread may still exchange directories.

@@ -41,6 +41,10 @@ class TreeWatch:
             self.is_blind = True
         self.add("")
 
+    def fileno(self) -> int:
+        """Return the inotify descriptor, which is readable when `take` has names; -1 without one."""
+        return self._fd
+
     def close(self) -> None:
         """Close the inotify descriptor, which ends all watches."""
         if self._fd >= 0:

@@ -12,7 +12,7 @@ Requires: libc.so.6(GLIBC_@GLIBC@)(64bit), libgcc_s.so.1()(64bit), libbpf.so.1()
 Requires: libssl.so.3()(64bit), libcrypto.so.3()(64bit), libzstd.so.1()(64bit)
 Requires: systemd, iproute, nftables, util-linux, findutils, gawk, grep, sed, bash
 Recommends: bash-completion, dbus-tools, iproute-tc
-Suggests: python3-bcc, e2fsprogs
+Suggests: python3-bcc, e2fsprogs, syncthing
 
 %global __os_install_post %{nil}
 %global _build_id_links none

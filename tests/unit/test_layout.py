@@ -25,6 +25,8 @@ COMMON = {"model", "base", "config", "findings", "diagnosis", "traffic"}
 """What every other package may import."""
 _MIRROR = COMMON | {"channel", "trees", "mirror.protocol"}
 _DAEMON = COMMON | {
+    "uploads",
+    "uploads.names",
     *("access", "client", "revisions", "registers", "joining", "filter", "host", "install", "metrics", "modules"),
     *("stories", "cluster.protocol", "cluster.engine", "channel", "trees", "mirror.datapath", "sync", "balancing"),
     "blocking",
@@ -61,12 +63,14 @@ MAY_IMPORT: dict[str, set[str]] = {
     "mirror.node": _MIRROR
     | {"mirror.connection", "mirror.datapath", "mirror.activitylog", "mirror.resync", "registers", "sandbox"},
     "sandbox": COMMON | {"host", "checks", "mirror.connection", "mirror.datapath"},
-    "apps": COMMON | {"host"},
+    "uploads.names": COMMON,
+    "uploads": COMMON | {"sync", "uploads.names"},
+    "apps": COMMON | {"host", "uploads.names"},
     "compose": COMMON | {"host"},
     "sync": COMMON | {"channel", "client", "trees", "host", "operations", "apps", "compose"},
     "checks": COMMON | {"host", "apps", "compose"},
     "modules": COMMON | {"host", "checks"},
-    "proxy": COMMON | {"host", "checks", "balancing", "apps"},
+    "proxy": COMMON | {"host", "checks", "balancing", "apps", "uploads.names"},
     "mirrord": {"registers"},  # An alias for release a8d736c1.
     "access": COMMON,
     "stories": COMMON,

@@ -129,7 +129,7 @@ def offer_for_module(session: Session, config: Path, name: str, *, yes: bool) ->
             offer_for_mirror(session, module.pair.nodes, module.pair.port, yes=yes)
         nodes = module.pair.nodes if module.pair else [member.name for member in farm.nodes]
         proxied_ports = [port for upstream in upstreams(module, farm.modules) for port in upstream.ports]
-        if proxied_ports := proxied_ports or list(module.proxied_ports):
+        if proxied_ports := proxied_ports or farm.ports_between_nodes(module):
             offer_to_open({node: _peer_port_examiner(session, node, proxied_ports, nodes) for node in nodes}, yes=yes)
         rules = () if module.floating else module.rules  # Those of a floating VIP would open every port.
         ports = [f"{rule.ports[0]}-{rule.ports[-1]}/{rule.protocol}{'6' * (rule.vip.version == 6)}" for rule in rules]

@@ -91,6 +91,14 @@ HostOption = Annotated[
     list[str] | None,
     typer.Option("--host", metavar="NAME", help="Templates proxy and compose: a host name of the site; repeatable"),
 ]
+UploadsOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--uploads",
+        metavar="PATH",
+        help="Template on all nodes: a folder that every node writes. Template compose: also a volume; repeatable",
+    ),
+]
 ToOption = Annotated[str, typer.Option("--to", metavar="MODULE:PORT", help="Template proxy: the application behind it")]
 ImageOption = Annotated[
     str, typer.Option("--image", metavar="SIZE", help="Template with data: keep the data in an image, e.g. 20G")
@@ -208,6 +216,7 @@ def add(
     host: HostOption = None,
     ack: ModuleAckOption = "",
     backup: BackupOption = None,
+    uploads: UploadsOption = None,
 ) -> None:
     """Add a module to all nodes, and start it. A database runs on one node at a time.
 
@@ -237,6 +246,7 @@ def add(
         source, name, wanted, parse_settings(settings or []), tuple(access_log or ()), parse_affinity(affinity)
     )
     request = replace(request, ack=ack, backup=load_backup_file(backup) if backup else {})
+    request = replace(request, uploads=tuple(map(os.path.normpath, uploads or ())))
     request = replace(request, wanted=replace(wanted, hosts=tuple(host or ())))
     if folder is not None or (str(source) == _COMPOSE and not (source / "module.toml").exists()):
         from farmd.operations.compose.add import add_stack

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from farmd.base.phrases import counted, duration, some_of, state_word
+from farmd.base.phrases import counted, duration, in_bytes, some_of, state_word
 from farmd.base.terminal import printable
 from farmd.cli.module_text import modules_table, shared_paths_table
 from farmd.cli.output import Style, age, table
@@ -55,7 +55,13 @@ class StatusText:
             blocks += [self._services_table(), self._nodes_table(), *self._application_blocks(), self._timer_lines()]
         blocks += [self._modules_table(is_detailed=self._is_detailed or not is_member), self._mirrors_table()]
         if is_member and self._is_detailed:
-            blocks += [self._paths_table(), self._shares_table(), self._rules_table(), self._node_details()]
+            blocks += [
+                self._paths_table(),
+                self._uploads_table(),
+                self._shares_table(),
+                self._rules_table(),
+                self._node_details(),
+            ]
         if is_member:
             blocks.append("\n".join([*self._share_notes(), *self._drill_lines(), *self._last_story_line()]))
         return "\n\n".join(filter(None, blocks))
@@ -228,6 +234,20 @@ class StatusText:
         paths = [(node, path) for node in statuses for sync in statuses[node].get("sync", ()) for path in sync["paths"]]
         websites = [name for name, _, _ in self._placed_modules() if name not in self.answer.data.get("pairs", ())]
         return shared_paths_table(paths, self.style, lambda node, path: self._is_wanted(node, path, *websites))
+
+    def _uploads_table(self) -> str:
+        """Return the table of how far each node's copy of each upload folder is."""
+        rows = []
+        for node, status in self.diagnosis.statuses.items():
+            for folder in status.get("uploads", ()):
+                behind = duration(folder["behind_seconds"]) if folder["behind_seconds"] else ""
+                counts = (str(folder["files"]), str(folder["lacking_files"]), behind, in_bytes(folder["free_bytes"]))
+                if self._is_wanted(node, folder["module"]):
+                    is_counted = folder["state"] in ("current", "behind")
+                    rows.append(
+                        (printable(folder["path"]), node, folder["state"], *(counts if is_counted else [""] * 4))
+                    )
+        return self._table(("UPLOADS", "NODE", "STATE", "FILES", "LACKS", "BEHIND", "FREE"), sorted(rows))
 
     def _shares_table(self) -> str:
         """Return the table of each node's weight and share in the groups that have a rule.

@@ -55,6 +55,7 @@ def parse_app(text: str, path: Path = Path(APP_FILE)) -> AppConfig:
         prepare=file.prepare,
         migrate=file.migrate,
         static={f"{prefix.rstrip('/')}/": folder for prefix, folder in file.static.items()},
+        uploads=tuple(dict.fromkeys(file.uploads)),
         environment=dict(file.environment),
         workers=tuple(_build_worker(name, table) for name, table in file.worker.items()),
         timers=tuple(Timer(name, table.command, table.schedule, table.timeout) for name, table in file.timer.items()),
@@ -83,6 +84,9 @@ def _key_errors(file: AppFile) -> Iterator[ValidationError]:
             yield ValidationError(("static", prefix), cause, 'Write one such as "/static/".', EntryPart.KEY)
         elif f"{prefix}/" in file.static:
             yield ValidationError(("static", prefix), f'"{prefix}/" has a folder, too', "Remove one.", EntryPart.KEY)
+    for i, name in enumerate(file.uploads):
+        if name == APP_FILE or any(name.startswith(f"{other}/") for other in file.uploads):
+            yield ValidationError(("uploads", i), f'"{name}" is no folder of its own', "Remove it.")
     for name in file.environment:
         if name == "PORT":
             step = "Remove it, and let the web process listen at $PORT."

@@ -14,7 +14,7 @@ from farmd.config.module.value_types import Duration, HostName, timeout_from
 
 MAX_HOSTS = 100
 MAX_ENTRIES = 16
-"""An application has at most so many workers, so many timers, and so many static folders."""
+"""An application has at most so many workers, so many timers, so many static folders, and so many upload folders."""
 
 
 class WebTable(Table):
@@ -67,6 +67,9 @@ class AppFile(Table):
     static: Annotated[dict[str, ReleaseFolder], Field(max_length=MAX_ENTRIES)] = Field(default={})
     """Folders of the application that nginx serves, by the beginning of the URL's path: `{ "/static/" =
     "staticfiles" }`."""
+    uploads: Annotated[list[ReleaseFolder], Field(max_length=MAX_ENTRIES)] = Field(default=[])
+    """Folders of the application that [every node writes](../how-to/uploads.md), such as `["media"]`. No deployment
+    touches them, and one stays until `farmctl module edit` removes it."""
     environment: dict[str, Variable] = Field(default={})
     """A table of variables for all commands. A secret of the same name wins."""
     web: WebTable

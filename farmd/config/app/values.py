@@ -75,6 +75,8 @@ class AppConfig:
     migrate: str = ""
     static: Mapping[str, str] = field(default_factory=dict)
     """By the beginning of a URL path, which ends in a slash, a folder relative to the release."""
+    uploads: tuple[str, ...] = ()
+    """The upload folders, relative to the release."""
     environment: Mapping[str, str] = field(default_factory=dict)
     workers: tuple[Worker, ...] = ()
     timers: tuple[Timer, ...] = ()

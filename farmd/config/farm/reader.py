@@ -20,6 +20,7 @@ from farmd.config.farm.values import TIMINGS, Delivery, FarmConfig, Listen, Memb
 from farmd.config.module.values import Balance, ModuleConfig
 from farmd.config.shared_paths import SharedPath, shared_errors
 from farmd.config.toml_text import config_error, read_text, tables
+from farmd.config.upload_folders import UPLOAD_PORTS, UploadFolder, overlaps, sparing_uploads, with_ports
 from farmd.model.cluster.nodes import NodeId, Role
 from farmd.model.network.rules import Address, Group, Rule
 
@@ -92,7 +93,7 @@ def parse(
 
 
 def _with_shared(config: FarmConfig, shared: list[SharedPath], text: str) -> FarmConfig:
-    """Return `config` with the `shared` paths of farm.toml and those of its modules, which extend that list.
+    """Return `config` with the `shared` paths of farm.toml and those of its modules, and with its upload folders.
 
     Raises ConfigError if a path is invalid, or overlaps another shared path, a mirror or farmd's own files. `text`, the
     content of farm.toml, gives the errors their lines.
@@ -117,7 +118,30 @@ def _with_shared(config: FarmConfig, shared: list[SharedPath], text: str) -> Far
         shared += [
             replace(shared_path, nodes=module.pair.nodes if module.pair else ()) for shared_path in module.shared
         ]
-    return replace(config, shared=tuple(shared), shared_paths=tuple(sorted(shared_path.path for shared_path in shared)))
+    uploads = _upload_folders(config, taken, [folder / shared_path.path for shared_path in shared])
+    shared = [sparing_uploads(shared_path, uploads) for shared_path in shared]
+    paths = tuple(sorted(shared_path.path for shared_path in shared))
+    return replace(config, shared=tuple(shared), shared_paths=paths, uploads=uploads)
+
+
+def _upload_folders(
+    config: FarmConfig, taken: Sequence[tuple[FilePath, str]], shared: Sequence[FilePath]
+) -> tuple[UploadFolder, ...]:
+    """Return the upload folders of the modules in `config`. One may lie in a `shared` path, but not hold one.
+
+    Raises ConfigError if one overlaps another, or a path in `taken`.
+    """
+    folders = [folder for module in config.modules for folder in module.upload_folders]
+    held = [path for path in shared for folder in folders if path.is_relative_to(folder.path)]
+    faults = list(overlaps(folders, [*taken, *((path, "which is shared") for path in held)]))
+    faults += [
+        (folder, f"a cluster has at most {len(UPLOAD_PORTS)} upload folders") for folder in folders[len(UPLOAD_PORTS) :]
+    ]
+    files = {module.name: str(module.file) for module in config.modules}
+    if faults:
+        step = "Name only the folder into which the application writes uploads, and name it once."
+        raise ConfigError(tuple(Problem(files[folder.module], 0, 0, cause, step) for folder, cause in faults))
+    return with_ports(folders)
 
 
 def plain_farm(text: str) -> str:

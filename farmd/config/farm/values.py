@@ -16,6 +16,7 @@ from pathlib import Path
 
 from farmd.config.module.values import Balance, ModuleConfig
 from farmd.config.shared_paths import SharedPath
+from farmd.config.upload_folders import UploadFolder
 from farmd.model.cluster.nodes import NodeId, Role
 from farmd.model.network.rules import ALL_PORTS, NO_RULE, Address, Affinity, Group, Protocol, Rule
 from farmd.model.refusals import ConnectionLimits, LimitedRules
@@ -321,6 +322,8 @@ class ApplicationsConfig:
     """The sorted paths of `shared`. Nodes must agree on these, or one that was away could serve without knowing that it
     lacks files.
     """
+    uploads: tuple[UploadFolder, ...] = ()
+    """The upload folders of all modules."""
     floating_vips: tuple[Address, ...] = ()
     """VIPs that belong to one node with all protocols, and are at its own MAC address."""
     balanced_plain_groups: frozenset[str] = frozenset()
@@ -433,6 +436,10 @@ class FarmConfig(ClusterConfig, ApplicationsConfig):
             for group in self.groups
             if group.name in pairs
         }
+
+    def ports_between_nodes(self, module: ModuleConfig) -> list[int]:
+        """Return the TCP ports of `module` to which only other nodes connect: their proxies, and their Syncthing."""
+        return [*module.proxied_ports, *(folder.port for folder in self.uploads if folder.module == module.name)]
 
     def local_address_for(self, host: str) -> str:
         """Return the address at which this node serves the clients of `host`.

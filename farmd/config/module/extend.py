@@ -45,7 +45,8 @@ def extended(text: str, plan: str, file: Path) -> str:
     for table in planned.get("shared", ()):
         if not any(overlap(Path(table["path"]), Path(shared.path)) for shared in old.shared):
             edits.append(Append(("shared",), table))
-    return with_access_logs(edit(text, *edits, file=str(file)), list(map(str, new.access_logs)))
+    text = with_uploads(edit(text, *edits, file=str(file)), new.uploads)
+    return with_access_logs(text, list(map(str, new.access_logs)))
 
 
 def with_access_logs(text: str, paths: Sequence[str]) -> str:
@@ -54,6 +55,13 @@ def with_access_logs(text: str, paths: Sequence[str]) -> str:
     named = [value] if isinstance(value, str) else value
     new = [path for path in dict.fromkeys(paths) if path not in named]
     return edit(text, Set(("access_log",), [*named, *new]), file=MODULE_FILE) if new else text
+
+
+def with_uploads(text: str, folders: Sequence[str]) -> str:
+    """Return the valid module.toml `text` with these upload `folders` beside those that it names."""
+    named = values_of(text).get("uploads", [])
+    new = [folder for folder in dict.fromkeys(folders) if folder not in named]
+    return edit(text, Set(("uploads",), [*named, *new]), file=MODULE_FILE) if new else text
 
 
 def with_affinity(text: str, affinity: Affinity | None) -> str:

@@ -48,7 +48,16 @@ def with_inherited_keys(
             modules.append(replace(module, request_affinity=affinity))
         else:
             modules.append(module)
-    return modules
+    return list(map(_with_steady_clients, modules))
+
+
+def _with_steady_clients(module: ModuleConfig) -> ModuleConfig:
+    """Return `module` with each client on one node, if it has uploads. Another node gets a new file a moment later."""
+    if not module.uploads:
+        return module
+    wider = {Affinity.CLIENT_IP_PORT: Affinity.CLIENT_IP}
+    rules = tuple(replace(rule, affinity=wider.get(rule.affinity, rule.affinity)) for rule in module.rules)
+    return replace(module, rules=rules, request_affinity=wider.get(module.request_affinity, module.request_affinity))
 
 
 def _sparing_trusted_proxies(limits: ConnectionLimits | None, proxy: ModuleConfig) -> ConnectionLimits | None:

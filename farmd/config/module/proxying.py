@@ -37,6 +37,7 @@ class Upstream:
     affinity: Affinity = Affinity.CLIENT_IP_PORT
     static: Mapping[str, str] = field(default_factory=dict)
     static_port: int = 0
+    has_uploads: bool = False
 
     @property
     def ports(self) -> tuple[int, ...]:
@@ -50,16 +51,17 @@ def upstreams(proxy: ModuleConfig, modules: Sequence[ModuleConfig]) -> list[Upst
         return []
     applications = []
     for module in modules:
-        affinity = Affinity.CLIENT_IP_PORT if settings.cookie else module.request_affinity
+        has_uploads = bool(module.uploads)  # A client without cookies must find its upload, too.
+        affinity = Affinity.CLIENT_IP_PORT if settings.cookie and not has_uploads else module.request_affinity
+        upstream = Upstream(module.name, settings.port, affinity=affinity, has_uploads=has_uploads)
         site = module.site
         is_default = module.name == settings.module
         if is_default and not (site and site.port == settings.port):
-            applications.append(Upstream(module.name, settings.port, (), is_default, affinity))
+            applications.append(replace(upstream, is_default=True))
             is_default = False
         if site:
-            applications.append(
-                Upstream(module.name, site.port, site.hosts, is_default, affinity, site.static, site.static_port)
-            )
+            upstream = replace(upstream, port=site.port, hosts=site.hosts, is_default=is_default)
+            applications.append(replace(upstream, static=site.static, static_port=site.static_port))
     return applications
 
 
@@ -99,11 +101,14 @@ def without_haproxy(module: ModuleConfig) -> ModuleConfig:
 
 
 def static_release(module: ModuleConfig) -> ReleaseCommands | None:
-    """Return the `[[release]]` of `module` in whose folder one of its `static` folders lies, or None."""
+    """Return the `[[release]]` of `module` in whose folder one of its `static` folders lies, or None.
+
+    An application's uploads count as a part of its release.
+    """
     folders = [PurePath(folder) for folder in module.site.static.values()] if module.site else []
     for shared_path in module.shared:
         for release in shared_path.releases:
-            if any(folder.is_relative_to(release.path) for folder in folders):
+            if any(module.application or folder.is_relative_to(release.path) for folder in folders):
                 return release
     return None
 

@@ -54,6 +54,7 @@ from farmd.config.module.value_types import (
     StaticPrefix,
     TimeOfDay,
     Unit,
+    UploadsPath,
     UserName,
     timeout_from,
 )
@@ -83,6 +84,7 @@ from farmd.config.module.values import (
 )
 from farmd.config.shared_paths import MAX_SHARED, RELEASE_TIMEOUT_S, ReleaseCommands
 from farmd.config.stacks import ENGINES, ComposeSettings
+from farmd.config.upload_folders import MAX_UPLOADS
 from farmd.model.network.rules import MAX_VIPS, Affinity, Protocol
 
 MAX_CHECKS = 100
@@ -333,8 +335,8 @@ class BackupTable(Table):
     """A folder with room for a fetched backup and for the data that a restore sets aside. Default:
     `/var/lib/farmd/restores`."""
     shared: bool = False
-    """The cluster's shared paths that the standby has are arguments of `command`, too. `farmctl apply DIR --restore`
-    brings them back."""
+    """The cluster's upload folders, and its shared paths that the standby has, are arguments of `command`, too.
+    `farmctl apply DIR --restore` brings them back."""
 
     def value(self) -> BackupSettings:
         """Return the table as a frozen value."""
@@ -448,6 +450,9 @@ class ModuleFile(Table):
     )
     """Mode `farm`. Which keep-alive connections leave a node that is drained, sheds clients or fails them: `"http"`,
     `"all"` (also other protocols, by a reset when the node fails them), or `"none"`. See `farmctl help connections`."""
+    uploads: Annotated[list[UploadsPath], Field(max_length=MAX_UPLOADS), Key(modes=_FARM)] = Field(default=[])
+    """Mode `farm`: up to 16 [folders that every node writes](../how-to/uploads.md), such as `["/srv/uploads"]`. A stack
+    may name its volumes. Each client then stays on one node, also with the affinity `"client-ip-port"`."""
     max_loop: Annotated[int, Field(ge=0, le=1000)] = 3
     """How often a failing application is restarted within `loop_interval`. If several restarts in a row were needed to
     make it healthy, they count as one from then on. A failure beyond this number stops the module, unless no other node

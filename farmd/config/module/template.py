@@ -10,6 +10,7 @@ from pydantic import Field
 
 from farmd.config.farm.schema import FilePath, Name, OneAddress, Table, choice
 from farmd.config.module.schema import BackupTable
+from farmd.config.module.value_types import UploadsPath
 from farmd.config.module.values import MODULE_ACKS
 from farmd.config.schema_errors import read_shape
 from farmd.config.toml_text import read_text, tables
@@ -31,6 +32,7 @@ class TemplateFile(Table):
     image: str = ""
     to: str = ""
     access_log: list[FilePath] = Field(default=[])
+    uploads: list[UploadsPath] = Field(default=[])
     affinity: Annotated[Affinity, choice(Affinity, tuple(Affinity))] | None = None
     ack: Annotated[str, choice(str, MODULE_ACKS)] | None = None
     backup: BackupTable | None = None

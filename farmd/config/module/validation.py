@@ -67,6 +67,10 @@ def validation_errors(file: ModuleFile) -> Iterator[ValidationError]:
     yield from _application_errors(file)
     if file.compose and (file.application or file.proxy):
         yield ValidationError(("compose",), "a stack is neither an application nor a proxy", "Make two modules.")
+    for i, name in enumerate(file.uploads):
+        if not (name.startswith("/") or file.application or file.compose):
+            step = f'Write the whole path, such as "/srv/{name}".'
+            yield ValidationError(("uploads", i), f'"{name[:60]}" is not an absolute path', step)
     yield from _check_errors(file)
     yield from _agent_errors(file)
     yield from _rule_errors(file)

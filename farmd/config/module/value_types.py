@@ -22,6 +22,7 @@ from farmd.config.mirror.reader import MAX_TIMEOUT_S, MIN_IMAGE_BYTES, parse_siz
 from farmd.config.module.values import (
     CertificateSource,
 )
+from farmd.config.upload_folders import place_fault
 
 MAX_ACCESS_LOGS = 16
 TIME_OF_DAY = r"([01]\d|2[0-3]):[0-5]\d"
@@ -137,6 +138,19 @@ def _parse_static_folder(value: object) -> str:
         hint = 'Write one such as "/srv/shop/static", without "..", "$", quotes or backslashes.'
         raise refuse(f"is {shown(value)}, not the absolute path of a folder", hint, trimmed(value))
     return "/" + "/".join(names)
+
+
+def _parse_uploads_path(value: object) -> str:
+    """Return the upload folder `value` as a normal path, which may be relative, or raise a validation error."""
+    is_plain = isinstance(value, str) and value.isprintable() and len(value) <= 1000 and not value.startswith("//")
+    path = Path(str(value))
+    if not is_plain or not path.name or ".." in path.parts:
+        raise refuse(f"is {shown(value)}, not a folder", 'Write one such as "/srv/uploads".', trimmed(value))
+    if fault := place_fault(str(path)):
+        raise refuse(
+            f"is {shown(value)}, but {fault}", 'Give the uploads a folder of their own, such as "/srv/uploads".'
+        )
+    return str(path)
 
 
 def _parse_failback(value: object) -> bool | tuple[str, ...]:
@@ -288,6 +302,7 @@ SiteName = Annotated[str, PlainValidator(_parse_site_name)]
 HostName = Annotated[str, PlainValidator(_parse_host_name)]
 StaticPrefix = Annotated[str, PlainValidator(_parse_static_prefix)]
 StaticFolder = Annotated[str, PlainValidator(_parse_static_folder)]
+UploadsPath = Annotated[str, PlainValidator(_parse_uploads_path)]
 Failback = Annotated[bool | tuple[str, ...], PlainValidator(_parse_failback)]
 AgentName = Annotated[str, PlainValidator(_validate_agent)]
 AgentParameter = Annotated[str, PlainValidator(_parse_agent_parameter)]

@@ -19,6 +19,7 @@ from farmd.config.module.check_kinds import CheckKind as CheckKind
 from farmd.config.module.check_kinds import host_port as host_port
 from farmd.config.shared_paths import SharedPath
 from farmd.config.stacks import ComposeSettings
+from farmd.config.upload_folders import STACK_UPLOADS, UploadFolder, application_uploads
 from farmd.model.network.rules import ALL_PORTS, Address, Affinity, Protocol
 from farmd.model.refusals import ConnectionLimits
 
@@ -449,6 +450,8 @@ class ModuleConfig:
     access_logs: tuple[Path, ...] = ()
     """Where its application logs the status of each HTTP request."""
     move_connections: MoveConnections = MoveConnections.HTTP
+    uploads: tuple[str, ...] = ()
+    """As written: see `upload_folders`."""
     client_limits: ConnectionLimits | None = None
     proxy: ProxySettings | None = None
     site: SiteSettings | None = None
@@ -460,6 +463,12 @@ class ModuleConfig:
     """Which of its requests a proxy sends to the same node. Only known in a cluster: see `proxy_keys`."""
     stated_keys: frozenset[str] = field(default=frozenset(), compare=False)
     """The keys and tables that stand in its module.toml, also those with their default value."""
+
+    @property
+    def upload_folders(self) -> list[UploadFolder]:
+        """The module's upload folders, still without ports. Only applications and stacks have relative names."""
+        base = application_uploads(self.name) if self.application else STACK_UPLOADS / self.name
+        return [UploadFolder(self.name, name, base / name) for name in self.uploads]
 
     @property
     def application_agents(self) -> tuple[OcfAgent, ...]:

@@ -12,6 +12,8 @@ from pathlib import Path
 
 from farmd.base.clock import boot_id
 from farmd.base.errors import FarmError, KernelError
+from farmd.base.packages import install_advice
+from farmd.base.terminal import printable_line
 from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.engine.net.transport import is_taken
 from farmd.config.farm.values import Delivery, FarmConfig, Profile
@@ -36,6 +38,7 @@ from farmd.findings.catalogue.changes import (
 )
 from farmd.findings.catalogue.founding import DELIVERY_CROSSES_ROUTER
 from farmd.findings.catalogue.mirror_changes import STANDBY_MAY_TAKE_OVER, STANDBY_MOVE_NEEDS_PRIMARY
+from farmd.findings.catalogue.upload_folders import SYNCTHING_MISSING, UPLOADS_WITH_DATABASE
 from farmd.host import systemd
 from farmd.host.frames import claims
 from farmd.host.frames.gateway import gateway_answers
@@ -45,6 +48,8 @@ from farmd.joining import founding, frames, network
 from farmd.mirror.datapath.replica_state import has_generation
 from farmd.modules import memory
 from farmd.proxy.plan import proxy_faults
+from farmd.uploads import syncthing
+from farmd.uploads.names import find_database
 
 _SYSTEMD_S = 2.0
 """How long a change waits for systemd to say whether it knows a unit."""
@@ -82,8 +87,23 @@ def host_faults(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
     yield from address_faults(config)
     yield from taken_port(config, now)
     yield from proxy_faults(config, now)
+    yield from upload_faults(config, now)
     yield from [*routed_nodes(config, now)] or lacking_flood(config, now)
     yield from silent_gateway(config, now)
+
+
+def upload_faults(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
+    """Yield an error for each upload folder that `config` adds to `now`, if it lacks Syncthing or holds a database.
+
+    farmd cannot look into every folder, so the folder's agent looks again.
+    """
+    known = {folder.path for folder in now.uploads}
+    for folder in config.uploads if config.me in config.nodes else ():
+        about = {"module": folder.module, "me": config.me.name}
+        if folder.path not in known and not syncthing.is_installed():
+            yield SYNCTHING_MISSING.error(**about, advice=install_advice("syncthing"))
+        elif folder.path not in known and (database := find_database(folder.path)):
+            yield UPLOADS_WITH_DATABASE.error(**about, file=printable_line(database))
 
 
 def silent_gateway(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:

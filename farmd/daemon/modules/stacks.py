@@ -77,7 +77,8 @@ class ComposeStacks(Controller):
             if other.compose and other.compose.project == module.compose.project and other.vips:
                 hosts |= dict.fromkeys(other.compose.services, str(other.vips[0]))
         site_port = module.site.port if module.site else 0
-        settings = node_files.StackSettings(module.compose, list(map(str, module.vips)), hosts, site_port)
+        vips = list(map(str, module.vips))
+        settings = node_files.StackSettings(module.compose, vips, hosts, site_port, list(module.uploads))
         if node_files.load_settings(module.name) != settings:
             stacks.settings_file(module.name).parent.mkdir(exist_ok=True)
             node_files.save(settings, stacks.settings_file(module.name))

@@ -120,6 +120,7 @@ class StandbyTrial(Controller):
             peer = config.pair.nodes[2 - mirror.node]
             held = [shared for shared in cluster.shared if not shared.nodes or cluster.me.name in shared.nodes]
             paths = tuple(shared.path for shared in held if shared.is_backed_up)
+            paths += tuple(str(folder.path) for folder in cluster.uploads)
             self.backups = ModuleBackups(config.name, settings, folder, hold_mark, nodes, peer, emit, paths)
         else:
             StateFile(folder / RECORD_FILE, None).try_remove()

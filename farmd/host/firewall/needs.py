@@ -3,7 +3,7 @@
 
 The cluster's own ports are for the networks that this server is in, not for the members alone: a server that joins
 must reach all members before any of them knows it. A mirror's port is for its other node, and that of an
-application behind proxies for the other nodes.
+application behind proxies or of an upload folder for the other nodes.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ def of_config(config: FarmConfig, more: Sequence[Network] = ()) -> list[Opening]
     for module in config.modules:
         if module.pair and config.me.name in module.pair.nodes:
             needed += [opening for peer in module.pair.nodes for opening in for_peer(config, peer, module.pair.port)]
-        for port in module.proxied_ports if config.me.role is Role.NODE else ():
+        for port in config.ports_between_nodes(module) if config.me.role is Role.NODE else ():
             needed += [opening for node in config.nodes for opening in for_peer(config, node.name, port)]
     return list(dict.fromkeys(needed))
 
@@ -87,13 +87,14 @@ def _for_services(config: FarmConfig, services: Sequence[tuple[str, range, int, 
 def ports_at_peer(config: FarmConfig, peer: str) -> list[int]:
     """Return the TCP ports of the node `peer` that this node must reach, beside those that its network may.
 
-    These are the ports of applications behind proxies, of the mirrors that the two share, and of the port checks.
+    These are the ports of applications behind proxies, of upload folders, of the mirrors that the two share, and of the
+    port checks.
     """
     ports = set()
     for module in config.modules:
         if module.pair and {config.me.name, peer} == set(module.pair.nodes):
             ports.add(module.pair.port)
-        ports.update(module.proxied_ports)
+        ports.update(config.ports_between_nodes(module))
     elsewhere = {module.name for module in config.modules if not module.is_on(peer)}
     for rule in config.service_rules if config.filters else ():
         if rule.protocol == "tcp" and len(rule.ports) == 1 and config.groups[rule.group].name not in elsewhere:

@@ -81,7 +81,7 @@ before_removal() {
     leave
     units stop $started
     # farmd has ended. Until then it started again what was stopped.
-    units stop 'farm-trial@*.service'
+    units stop 'farm-trial@*.service' 'farm-uploads@*.service'
     units stop 'farm-mirror@*.service' farm-registers.service farm-sync.service farm-engine.service farm-cover.service farm-bind.service
     if [ -e /etc/farmd/farm.toml ]; then
         farmd --purge || echo "farmd: virtual IPs may still be on this server: look at 'ip address show lo'" >&2

@@ -7,7 +7,7 @@ import os
 import shutil
 import stat
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path, PurePath
@@ -31,15 +31,15 @@ class CopiedRelease:
     """The names that were not copied because they look local. Those that git ignores are not listed."""
 
 
-def copy_release(source: Path, *, is_built_on_nodes: bool) -> CopiedRelease:
+def copy_release(source: Path, *, is_built_on_nodes: bool, uploads: Collection[str] = ()) -> CopiedRelease:
     """Copy the release in the folder `source`. No link is followed. Raises FarmError.
 
     In a git repository, what git ignores is left out. So are `.env` files that git does not track, and, if the release
-    `is_built_on_nodes`, such virtual environments and `node_modules`.
+    `is_built_on_nodes`, such virtual environments and `node_modules`. So are the folders `uploads`.
     """
     top = archive.make_private_folder()
     try:
-        copier = _Copier(source, top / "files", is_built_on_nodes=is_built_on_nodes)
+        copier = _Copier(source, top / "files", uploads, is_built_on_nodes=is_built_on_nodes)
         copier.copy()
     except BaseException as error:
         shutil.rmtree(top, ignore_errors=True)
@@ -59,7 +59,8 @@ def commit_note(source: Path) -> str:
 class _Copier:
     """Walks a folder, and copies the entries that belong to its release."""
 
-    def __init__(self, source: Path, target: Path, *, is_built_on_nodes: bool) -> None:
+    def __init__(self, source: Path, target: Path, uploads: Collection[str], *, is_built_on_nodes: bool) -> None:
+        self._uploads = uploads
         self._source = source
         self._target = target
         self._is_built_on_nodes = is_built_on_nodes
@@ -102,7 +103,7 @@ class _Copier:
 
     def _is_wanted(self, name: PurePath, parent: int) -> bool:
         """Return whether the entry `name`, which lies in the open directory `parent`, belongs to the release."""
-        if name.name in _NEVER or (name in self._ignored and name not in self._tracked):
+        if name.name in _NEVER or str(name) in self._uploads or (name in self._ignored and name not in self._tracked):
             return False
         is_secret = name.name == ".env" or name.name.startswith(".env.")
         is_built = name.name == "node_modules" or os.access(f"{name.name}/pyvenv.cfg", os.F_OK, dir_fd=parent)

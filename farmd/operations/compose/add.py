@@ -20,10 +20,11 @@ from farmd.compose.reading import PlainProject
 from farmd.compose.stack import Stack
 from farmd.config import stacks
 from farmd.config.app.value_types import is_app_name
-from farmd.config.module.extend import with_affinity, with_data_settings
+from farmd.config.module.extend import with_affinity, with_data_settings, with_uploads
 from farmd.config.module.folder import load_modules
 from farmd.config.module.values import MIRROR_PORT
 from farmd.findings.catalogue import stacks as findings
+from farmd.findings.catalogue.upload_folders import UPLOADS_NOT_MOUNTED
 from farmd.findings.catalogue.usage import VIP_AMBIGUOUS, VIP_MISSING
 from farmd.model.rolling import APP_CHECK_S, ReleaseOrder
 from farmd.operations import archive, follower
@@ -62,6 +63,7 @@ def add_stack(
         raise findings.STACK_EXISTS.error(module=name)
     refuse_other_edits(cluster, config, name)
     release.refuse_obstacles(stack, name, texts, [vip])
+    _refuse_unknown_uploads(stack, new.uploads)
     mirror = _plan_mirror(cluster, config, wanted.other, operator) if wanted.other else {}
     release.require_nodes(cluster, project.engine.name, stack, [wanted.other] if wanted.other else ())
     stack = yield from release.with_images(project, stack, None, is_first=True)
@@ -72,6 +74,7 @@ def add_stack(
     text = translation.with_private_ports(translation.module_text(name, compose, vip, mirror=mirror, site=site), stack)
     ports = translation.served_ports(stack, text) | (set() if site else set(map(_parse_port, wanted.ports)))
     text = with_affinity(translation.with_rules(text, (), ports), new.affinity)
+    text = with_uploads(text, new.uploads)
     changes = {name: with_data_settings(text, name, new.ack, new.backup)}
     changes |= proxy_change(cluster, name, texts, vip) if site else {}
     patient_client(cluster).compare_configuration(module_tomls=changes, ask_all=True)
@@ -79,10 +82,10 @@ def add_stack(
     yield Progress("plan", changes[name], kind="result")
     for note in _notes(name, stack, wanted.other, has_clients=bool(ports or site)):
         yield Progress("plan", printable(note), kind="remark")
-    if places := review.unshared_data(stack):
+    if places := review.unshared_data(stack, new.uploads):
         warning = (
             f"each node would keep {listed(places)} for itself, so what is written there reaches no other. "
-            "For data that count, add the module with --with NODE"
+            "Name uploaded files with --uploads. For a database, add the module with --with NODE"
         )
         yield from warnings_of("plan", [printable(warning)])
     if not operator.yes:
@@ -110,6 +113,15 @@ def _refuse_unfit_options(new: NewModule) -> None:
         cause = "the proxy sends requests only to modules that run on all nodes"
         step = "Add the database with --service and --with, and then the other services with --host"
         raise findings.STACK_USAGE.error(subject="--host", cause=cause, step=step)
+
+
+def _refuse_unknown_uploads(stack: Stack, uploads: Sequence[str]) -> None:
+    """Raise BadRequest if one of `uploads` is relative, and is no volume or folder that `stack` mounts."""
+    folders = [str(stack.in_folder(source)) for source in stack.data_binds]
+    known = sorted({data.place for data in stack.upload_mounts([*stack.config.get("volumes", ()), *folders])})
+    for name in uploads:
+        if name not in known and not name.startswith("/"):
+            raise UPLOADS_NOT_MOUNTED.error(name=printable(name), known=known, none=not known)
 
 
 def _vip(cluster: Clients, given: str) -> str:

@@ -15,6 +15,7 @@ from farmd.compose.engine import ContainerEngine, service_of
 from farmd.compose.reading import PlainProject
 from farmd.compose.stack import Stack
 from farmd.config import stacks
+from farmd.config.upload_folders import STACK_UPLOADS
 from farmd.operations.progress import Progress, Steps, slow_call
 
 _SPARE_BYTES = 256 << 20
@@ -77,7 +78,18 @@ def give_data_back(name: str, project: PlainProject, stack: Stack, *, only_anony
         anonymous = {mount.place for mount in stack.data_mounts() if mount.is_anonymous}
         places = {place: path for place, path in places.items() if place in anonymous}
     aside = _aside(name)
-    yield from slow_call(partial(data.copy_out, name, places, aside), "the copy of the data")
+    yield from slow_call(partial(data.copy_out, stacks.data_folder(name), places, aside), "the copy of the data")
+    return aside
+
+
+def give_uploads_back(name: str, project: PlainProject, stack: Stack, uploads: Sequence[str]) -> Steps[Path]:
+    """Copy the `uploads` of the former module `name` to where the plain `project` has them, and start nothing.
+
+    Return the folder that keeps what was there. Raises OSError.
+    """
+    project.compose("up", "--no-start", "--no-deps", *stack.images)
+    places, aside = data.plain_upload_places(project.engine, stack, uploads), _aside(name)
+    yield from slow_call(partial(data.copy_out, STACK_UPLOADS / name, places, aside), "the copy of the uploads")
     return aside
 
 

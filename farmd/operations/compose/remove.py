@@ -6,10 +6,12 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from farmd.apps.translation import module_values
 from farmd.base.errors import reason_and_file
 from farmd.base.terminal import printable
 from farmd.compose.node_files import load_stack
 from farmd.config import stacks
+from farmd.config.upload_folders import STACK_UPLOADS
 from farmd.findings.catalogue import stacks as findings
 from farmd.operations.apps.deploy import without_last
 from farmd.operations.clients import Clients
@@ -51,6 +53,15 @@ def remove_stack(cluster: Clients, name: str, text: str, remove: Callable[[], St
             values = {"doing": "the copy of its data", "cause": printable(reason_and_file(error)), "step": step}
             raise findings.STACK_FAILED.error(module=name, **values) from error
         kept = f". Its data are back in its volumes and folders on this node. Both nodes keep a copy in {data}"
+        kept += f", and what the volumes held before is in {aside}" if aside.exists() else ""
+    elif stack.upload_mounts(uploads := module_values(text).get("uploads", ())):
+        try:
+            aside = yield from plain.give_uploads_back(name, plain.plain_project(engine, stack), stack, uploads)
+        except OSError as error:
+            step = f"The module is removed, and each node has its uploads in {STACK_UPLOADS / name}. Copy them by hand"
+            values = {"doing": "the copy of its uploads", "cause": printable(reason_and_file(error)), "step": step}
+            raise findings.STACK_FAILED.error(module=name, **values) from error
+        kept = f". Its uploads are back in its volumes and folders on this node. All nodes keep {STACK_UPLOADS / name}"
         kept += f", and what the volumes held before is in {aside}" if aside.exists() else ""
     if released:
         warning = f"{stack.home} differs from the release that has run, which is kept in {released}. Compare them first"

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 
@@ -60,7 +60,7 @@ def update_stacks(
         stack = yield from release.with_images(project, stack, earlier, is_first=False)
         stack = replace(stack, home=earlier.home if earlier else stack.home)
         with release.reading_folder(folder):
-            yield from warnings_of("plan", map(printable, _warnings(stack, earlier)))
+            yield from warnings_of("plan", map(printable, _warnings(stack, earlier, values[name].get("uploads", ()))))
         if earlier and earlier.digest == stack.digest:
             yield Progress("unchanged", f"{name}: nothing that its containers get has changed", kind="remark")
             continue
@@ -108,14 +108,14 @@ def _differences(name: str, stack: Stack, earlier: Stack | None) -> Iterator[str
     yield from (f"  {service} is removed" for service in before if service not in stack.images)
 
 
-def _warnings(stack: Stack, earlier: Stack | None) -> Iterator[str]:
+def _warnings(stack: Stack, earlier: Stack | None, uploads: Collection[str]) -> Iterator[str]:
     """Yield what `stack` does to data that its owner may not expect after the `earlier` release. Raises OSError."""
     if earlier is None:
         return
     places = {data.place for data in earlier.data_mounts()}
     if titles := sorted({data.title for data in stack.data_mounts() if data.place not in places}):
         yield f"{listed(titles)} is new in the mirror, and gets only the files of its image or of this folder"
-    if len(own := review.unshared_data(stack)) > len(review.unshared_data(earlier)):
+    if len(own := review.unshared_data(stack, uploads)) > len(review.unshared_data(earlier, uploads)):
         yield f"each node keeps {listed(own)} for itself, so what is written there reaches no other"
     for folder in reading.changed_data_folders(stack, earlier.made_ns):
         if any(data.mount.get("source") == str(folder) and data.place in places for data in stack.data_mounts()):

@@ -15,6 +15,7 @@ from farmd.base.errors import BadRequest, ConfigError, FarmError, Refused
 from farmd.base.phrases import in_bytes, listed
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import ModuleConfig
+from farmd.config.shared_paths import SharedPath
 from farmd.model.restore import RestoreJob, RestoreOutcome, RestoreTask
 from farmd.operations.clients import Clients
 from farmd.operations.progress import Progress, Steps
@@ -33,14 +34,17 @@ class FirstRestore:
     """The users and groups in the module's `user_ids` and `group_ids`, each as NAME:ID for every id that is listed."""
 
 
-def plan_restores(config: FarmConfig, new_mirrors: Collection[str], unpublished: Sequence[str]) -> list[FirstRestore]:
+def plan_restores(
+    config: FarmConfig, new_mirrors: Collection[str], unpublished: Sequence[str], new_uploads: Sequence[str] = ()
+) -> list[FirstRestore]:
     """Return a restore for each of the modules `new_mirrors` of `config` that has a `[backup]` table.
 
-    Each of the `unpublished` shared paths goes to the first whose backups have it. Raises FarmError if a module does
-    not say how to restore.
+    Each of the `unpublished` shared paths, and of the upload folders `new_uploads`, goes to the first whose backups
+    have it. Raises FarmError if a module does not say how to restore.
     """
     restores = []
     left = [shared for shared in config.shared if shared.path in unpublished and shared.is_backed_up]
+    left += map(SharedPath, new_uploads)  # After the shared paths, in which they may lie.
     for module in config.modules:
         if module.name not in new_mirrors or module.pair is None or module.pair.backup is None:
             continue

@@ -69,7 +69,7 @@ def test_data_go_back_and_what_was_there_is_kept(stack, tmp_path):
     assert (places.keys(), files(tmp_path / "shop")) == ({"project/media", "project/app.conf"}, before)
     (stacks.data_folder("shop") / "project/media/logo").rename(stacks.data_folder("shop") / "project/media/new")
 
-    data.copy_out("shop", places, tmp_path / "aside")
+    data.copy_out(stacks.data_folder("shop"), places, tmp_path / "aside")
 
     assert files(tmp_path / "shop/media") == {"new": "media/logo", "thumbs/1": "media/thumbs/1"}
     assert files(tmp_path / "aside").keys() == {"project/media/logo", "project/media/thumbs/1", "project/app.conf"}

@@ -1,0 +1,178 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Keeps the unit of one upload folder running with the right peers, and reads its status."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import sys
+import tempfile
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import farmd.uploads
+from farmd.apps import layout
+from farmd.base.clock import boot_ns
+from farmd.base.errors import FarmError, reason_and_file
+from farmd.base.files.durable import replace_file
+from farmd.base.net.codec import from_json
+from farmd.config.farm.values import FarmConfig
+from farmd.config.upload_folders import STACK_UPLOADS, UploadFolder, application_uploads
+from farmd.findings.catalogue.upload_folders import KEPT_UPLOADS_UNREAD
+from farmd.host import systemd
+from farmd.host.net import sockets
+from farmd.uploads.records import (
+    HOMES,
+    STATUS_FOLDER,
+    AgentSettings,
+    AgentState,
+    AgentStatus,
+    FolderOwner,
+    PeerDevice,
+    PeerReport,
+    unit_of,
+)
+
+_SILENT_S = 20.0
+"""An agent that writes no status for this long has failed. It looks at all files when it starts."""
+_START_AGAIN_S = 5.0
+_PROGRAM_S = 80.0
+
+
+class AgentKeeper:
+    """The agent of the upload folder `folder` on this node."""
+
+    def __init__(self, config: FarmConfig, folder: UploadFolder, cluster_id: str) -> None:
+        """Load the peers' device IDs that an earlier farmd has learned. `cluster_id` tells clusters apart."""
+        self.folder = folder
+        self._config = config
+        self._file = settings_folder(config) / f"{folder.ident}.json"
+        self._unit = unit_of(folder.ident)
+        self._status: AgentStatus | None = None
+        self._heard_s = boot_ns() / 1e9
+        self._started_s = -_START_AGAIN_S
+        self._failure = ""
+        self._stored = _load_settings(self._file)
+        is_applications = folder.path.is_relative_to(application_uploads(folder.module))
+        user = layout.user(folder.module) if is_applications else ""
+        learned_owner = self._stored.make_as if self._stored else None
+        self._settings = AgentSettings(
+            path=str(folder.path),
+            home=str(HOMES / folder.ident),
+            status_file=str(STATUS_FOLDER / folder.ident / "status.json"),
+            share=f"{cluster_id}-{folder.ident}",
+            address=str(config.me.addresses[0]),
+            port=folder.port,
+            user=user,
+            make_as=FolderOwner(user, user, 0o755) if user else learned_owner,
+            stamp=f"{farmd.__version__} {os.stat(farmd.uploads.__file__).st_ctime_ns}",
+        )
+        known = self._stored.peers if self._stored else {}
+        self._set_devices({node: peer.device for node, peer in known.items()})
+
+    def read_status(self) -> AgentStatus | None:
+        """Return the agent's newest status; None while it starts. One that has been silent for long has failed."""
+        with suppress(OSError, ValueError, TypeError, KeyError):  # Also if the agent is writing just now.
+            with open(self._settings.status_file, "rb") as file:
+                self._status = from_json(AgentStatus, json.loads(file.readline()))
+            self._heard_s = max(self._heard_s, self._status.at_s)
+        now_s = boot_ns() / 1e9
+        if now_s - self._heard_s > _SILENT_S:
+            return AgentStatus("", now_s, AgentState.FAILED, self._failure or "its unit does not run")
+        return self._status if self._status and now_s - self._status.at_s < _START_AGAIN_S else None
+
+    def learn(self, peers: Mapping[str, PeerReport | None]) -> None:
+        """Take the device IDs of the `peers`, and their folder's owner if this node has no folder."""
+        devices = {node: peer.device for node, peer in self._settings.peers.items()}
+        self._set_devices(devices | {node: peer.device for node, peer in peers.items() if peer and peer.device})
+        is_missing = self._status is not None and self._status.state is AgentState.MISSING
+        if is_missing and not (self._settings.make_as or self.folder.path.is_relative_to(STACK_UPLOADS)):
+            owner = next((peer.owner for peer in peers.values() if peer and peer.owner), None)
+            self._settings = replace(self._settings, make_as=owner)
+
+    def _set_devices(self, devices: Mapping[str, str]) -> None:
+        """Make the cluster's other nodes the peers, at their present addresses, as far as `devices` has their IDs."""
+        others = [node for node in self._config.nodes if node != self._config.me and node.name in devices]
+        peers = {node.name: PeerDevice(str(node.addresses[0]), devices[node.name]) for node in others}
+        self._settings = replace(self._settings, peers=peers)
+
+    async def keep_running(self) -> None:
+        """Start the unit if it does not run, and restart it if it has other settings."""
+        now_s, status = boot_ns() / 1e9, self._status
+        is_alive = status is not None and now_s - status.at_s < _START_AGAIN_S
+        is_outdated = self._stored != self._settings or (
+            is_alive and status and status.settings != self._settings.digest
+        )
+        is_paused = self._stored == self._settings and now_s - self._started_s < _START_AGAIN_S
+        if is_paused or (is_alive and not is_outdated):
+            return
+        try:
+            if not systemd.present():
+                raise OSError("upload folders need a server with systemd")
+            await asyncio.to_thread(self._store_settings)
+            nodes = " ".join(str(address) for node in self._config.nodes for address in node.addresses)
+            await systemd.override(self._unit, {"IPAddressAllow": nodes})
+            await (systemd.restart if is_outdated else systemd.begin_start)(self._unit)
+            self._failure = ""
+        except FarmError as error:
+            self._failure = error.cause
+        except OSError as error:
+            self._failure = reason_and_file(error)
+        self._stored, self._started_s = self._settings, boot_ns() / 1e9
+
+    def _store_settings(self) -> None:
+        """Write the agent's settings file, unless it has these settings. Raises OSError."""
+        if _load_settings(self._file) != self._settings:
+            self._file.parent.mkdir(0o700, exist_ok=True)
+            replace_file(self._file, self._settings.text().encode())
+
+    def reset_connections(self) -> None:
+        """Reset Syncthing's connections, so that it makes new ones. After a partition, TCP would wait for minutes."""
+        with suppress(FarmError):
+            own = sockets.connections(self._config.me.addresses)
+            sockets.end(link for link in own if self.folder.port in (link.vport, link.cport) and not link.lingering)
+
+    async def run_program(self, command: str, **request: object) -> Any:
+        """Run `command` of `farmd.uploads` with the arguments `request`, and return its answer. Raises FarmError."""
+        with tempfile.NamedTemporaryFile("w", dir=self._config.run_dir, prefix="uploads-") as file:
+            json.dump(request, file)
+            file.flush()
+            try:
+                end = await systemd.run_unconfined(
+                    _argv(command, self._file, Path(file.name)), "farmd reads kept uploads", timeout_s=_PROGRAM_S
+                )
+            except TimeoutError:
+                raise KEPT_UPLOADS_UNREAD.error(me=self._config.me.name, cause="its disk does not answer") from None
+        if end.failure:
+            raise KEPT_UPLOADS_UNREAD.error(me=self._config.me.name, cause=end.failure)
+        return json.loads(end.output)
+
+
+def settings_folder(config: FarmConfig) -> Path:
+    """Return the folder with a settings file for each agent. The unit names that path, too."""
+    return config.state_dir / "uploads"
+
+
+async def remove_agent(settings_file: Path) -> None:
+    """Stop the agent with this `settings_file` for good, and remove Syncthing's files. Raises FarmError and OSError."""
+    unit = unit_of(settings_file.stem)
+    await systemd.stop_and_forget(unit, _PROGRAM_S)
+    await systemd.end_override(unit)
+    await systemd.run_unconfined(_argv("forget", settings_file), "farmd ends an upload folder")
+    await asyncio.to_thread(settings_file.unlink)
+
+
+def _argv(command: str, *files: Path) -> list[str]:
+    """Return the command line of the program `farmd.uploads`."""
+    return [sys.executable, "-I", "-m", "farmd.uploads", command, *map(str, files)]
+
+
+def _load_settings(file: Path) -> AgentSettings | None:
+    """Return the settings in `file`; None if it is missing or damaged."""
+    with suppress(OSError, ValueError, TypeError, KeyError):
+        return from_json(AgentSettings, json.loads(file.read_text()))
+    return None

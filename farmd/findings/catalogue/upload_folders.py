@@ -1,0 +1,133 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Findings about upload folders."""
+
+from farmd.base.errors import BadRequest, NotFound
+from farmd.findings.finding import error, refusal, warning
+
+_PAGE = "uploads"
+_NO_CLIENTS = "so it gets no clients that another node can serve"
+
+UPLOADS_BEHIND = error(
+    "uploads-behind",
+    "{me} has not caught up with the uploads in {path}, " + _NO_CLIENTS + "{cause:?: {cause}}",
+    "It catches up by itself, unless another finding names a cause. `farmctl status {module}` shows how far it is",
+    runbook=_PAGE,
+    logged_as="uploads.behind",
+)
+UPLOADS_HALTED = error(
+    "uploads-halted",
+    "{me} exchanges no uploads in {path}: {cause}",
+    "See `journalctl -u '{unit}'` on {me}",
+    runbook=_PAGE,
+    logged_as="uploads.halted",
+    after_s=5,
+)
+UPLOADS_WITHOUT_SYNCTHING = UPLOADS_HALTED.variant(
+    text="{me} exchanges no uploads in {path}: it lacks Syncthing", remedy="{advice} on {me}"
+)
+UPLOADS_MISSING = UPLOADS_HALTED.variant(
+    text="{me} exchanges no uploads in {path}: that folder, or its owner, does not exist there",
+    remedy="On {me}, run `install -d -o USER -g GROUP {path}` with the user of the application",
+)
+UPLOADS_NOT_IN_USE = UPLOADS_MISSING.variant(
+    text="{me} exchanges no uploads in {path}: no container has mounted it yet",
+    remedy="Run `farmctl module roll {module} --restart`. `uploads` must name a volume or folder of the Compose file",
+)
+UPLOADS_UNMOUNTED = UPLOADS_HALTED.variant(
+    text="{me} exchanges no uploads in {path}: nothing is mounted at {cause}",
+    remedy="Mount that disk, or an empty new one. To keep the uploads without it, run `mkdir -p {path}/.stfolder`",
+)
+UPLOADS_HOLD_DATABASE = UPLOADS_HALTED.variant(
+    text="{me} exchanges no uploads in {path}: {cause} belongs to a database, which copies of its files would corrupt",
+    remedy="Move it out of that folder. A database needs a mirror: see `farmctl help own-service`",
+)
+UPLOADS_PEER_UNREACHABLE = error(
+    "uploads-peer-unreachable",
+    "{me} cannot exchange the uploads in {path} with {peer}",
+    "Open TCP port {port} with `farmctl --node all node firewall --open`, or see `journalctl -u '{unit}'`",
+    runbook=_PAGE,
+    after_s=30,
+)
+UPLOADS_DISK_FULL = error(
+    "uploads-disk-full",
+    "the disk of {path} on {me} has only {cause} free, and takes no uploads of other nodes below {least}%",
+    "Make room there. Deleted and overwritten uploads wait in {kept_in}/kept, and you may delete them",
+    runbook=_PAGE,
+    logged_as="uploads.disk_full",
+)
+UPLOAD_FILES_FAIL = error(
+    "uploads-files-fail",
+    "{me} cannot exchange some files in {path}: {cause}",
+    "If they are another user's, run `chown -R {user} {path}` on {me}. A name must be UTF-8 in its composed form",
+    runbook=_PAGE,
+    after_s=20,
+)
+UPLOADS_ELSEWHERE = warning(
+    "uploads-elsewhere",
+    "{me} lacks uploads in {path} that no living node has: {cause}",
+    "They come when their node is back. If that is lost, `farmctl node remove NODE` gives them up",
+    runbook=_PAGE,
+    after_s=20,
+)
+UPLOADS_CONFLICT = warning(
+    "uploads-conflict",
+    "two nodes have changed the same file in {path}. The newer is there, and {me} keeps the other: {cause}",
+    "Look into {kept_in}/conflicts on {me}. Copy what you want into the upload folder, and delete the rest",
+    runbook=_PAGE,
+    logged_as="uploads.conflict",
+)
+UPLOAD_STAYS_OPEN = warning(
+    "uploads-file-stays-open",
+    "a program on {me} has been writing in {path} for minutes, and other nodes get a file only when it is closed: "
+    "{cause}",
+    "Keep logs, locks and databases outside the upload folder",
+    runbook=_PAGE,
+)
+UPLOADS_UNWATCHED = warning(
+    "uploads-unwatched",
+    "{me} cannot watch {path}, so its uploads take half a minute to reach the other nodes",
+    "Raise fs.inotify.max_user_watches above the number of directories, and run `systemctl restart '{unit}'`",
+    runbook=_PAGE,
+)
+SYNCTHING_MISSING = refusal(
+    "syncthing-missing",
+    "module {module}",
+    "its `uploads` need Syncthing, which {me} lacks",
+    "{advice} on each node",
+    runbook=_PAGE,
+)
+UPLOADS_WITH_DATABASE = refusal(
+    "uploads-with-database",
+    "module {module}",
+    "{file} on {me} belongs to a database, which copies of its files would corrupt",
+    "Name only the folder with the uploads. A database needs a mirror: see `farmctl help own-service`",
+    runbook=_PAGE,
+)
+NO_SUCH_UPLOAD_FOLDER = refusal(
+    "no-such-upload-folder",
+    "{path}",
+    "it is in no upload folder",
+    "{known:?Name a module with uploads, or a path in {known}}{none:?No module has `uploads`}",
+    raises=NotFound,
+)
+KEPT_UPLOADS_UNREAD = refusal(
+    "kept-uploads-unread",
+    "the kept uploads on {me}",
+    "{cause}",
+    "See `farmctl status`, and try again",
+    runbook=_PAGE,
+)
+UNDELETE_FAILED = refusal(
+    "undelete-failed",
+    "{path}",
+    "{restored} of {wanted} files are back: {cause}",
+    "Fix that, and run the command again",
+    runbook=_PAGE,
+)
+UPLOADS_NOT_MOUNTED = refusal(
+    "uploads-not-in-stack",
+    "--uploads {name}",
+    "no service of the module writes to a volume or folder of that name",
+    "{known:?Name one of {known}}{none:?Leave the option out}",
+    raises=BadRequest,
+)

@@ -1,0 +1,46 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The programs for an upload folder. Each begins as root, and SETTINGS is the file with its `AgentSettings`.
+
+python -m farmd.uploads run < SETTINGS             the unit's main process
+python -m farmd.uploads kept SETTINGS REQUEST      prints `KeptFilesData`; the file REQUEST has the arguments in JSON
+python -m farmd.uploads undelete SETTINGS REQUEST  prints `UndeletedData`
+python -m farmd.uploads forget SETTINGS            when the folder is no upload folder any more
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from pathlib import Path
+
+from farmd.base.errors import reason_and_file
+from farmd.base.net.codec import from_json
+from farmd.uploads import folder, kept
+from farmd.uploads.agent import UploadAgent
+from farmd.uploads.records import AgentSettings
+
+
+def main(command: str, settings_file: str = "", request_file: str = "") -> str | None:
+    """Run `command`, and return why it has ended unless it has succeeded. Raises OSError."""
+    text = Path(settings_file).read_text() if settings_file else sys.stdin.read()
+    settings = from_json(AgentSettings, json.loads(text))
+    if command == "run":
+        return UploadAgent(settings).run()
+    if command == "forget":
+        folder.forget(settings)
+        return None
+    request = json.loads(Path(request_file).read_text())
+    record = folder.load_record(settings)
+    if record is None or not (owned := folder.OwnedFolder(settings, record)).is_same():
+        return f"{settings.path} is not in use on this node"
+    owned.become_owner()
+    answer = kept.list_kept(owned.path, **request) if command == "kept" else kept.bring_back(owned.path, **request)
+    json.dump(answer, sys.stdout)
+    return None
+
+
+if __name__ == "__main__":
+    try:
+        sys.exit(main(*sys.argv[1:]))
+    except OSError as error:
+        sys.exit(f"error: {reason_and_file(error)}")

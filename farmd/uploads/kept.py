@@ -1,0 +1,112 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The files that Syncthing has set aside: old versions in `kept`, and the losers of conflicts in `conflicts`.
+
+Both folders are in the working directory (`OwnedFolder.become_owner`). A version of `a/b.jpg` is `kept/a/b~TIME.jpg`.
+"""
+
+from __future__ import annotations
+
+import calendar
+import os
+import re
+import shutil
+import stat
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path, PurePath
+
+from farmd.base.errors import reason
+from farmd.model.upload_folders import KEPT_DAYS, KeptFile, KeptFilesData, UndeletedData
+from farmd.uploads.names import TEMPORARY_PREFIX
+
+KEPT, CONFLICTS = Path("kept"), Path("conflicts")
+_PAGE = 20_000
+_TIME = "%Y%m%d-%H%M%S"
+_VERSION = re.compile(r"(.*)~(\d{8}-\d{6})(\.[^./]*)?", re.DOTALL)
+_MOST_FAILURES = 5
+
+
+def set_conflict_aside(root: Path, name: str) -> None:
+    """Move the loser of a conflict, `name`, out of the upload folder `root`, where a web server could serve it."""
+    with suppress(OSError):  # Syncthing ignores it meanwhile, and the next start tries again.
+        (CONFLICTS / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.move(root / name, CONFLICTS / name)
+
+
+def conflict_names() -> list[str]:
+    """Return the names of the losers of conflicts, sorted. They stay until a person deletes them."""
+    return sorted(_files_in(CONFLICTS))
+
+
+def delete_expired(now_s: float) -> None:
+    """Delete the versions that were set aside more than `KEPT_DAYS` before `now_s`, and the folders left empty."""
+    for name, kept_at_s in _versions():
+        if now_s - kept_at_s > KEPT_DAYS * 86400:
+            with suppress(OSError):
+                (path := _version_path(name, kept_at_s)).unlink()
+                os.removedirs(path.parent)
+
+
+def list_kept(root: Path, since_s: float, below: str, after: str) -> KeptFilesData:
+    """Return the oldest version since `since_s` of the files at or `below` a name in the upload folder `root`.
+
+    The page begins `after` a name.
+    """
+    oldest: dict[str, int] = {}
+    for name, kept_at_s in _versions():
+        if kept_at_s >= int(since_s) and name > after and PurePath(name).is_relative_to(below):
+            oldest[name] = min(kept_at_s, oldest.get(name, kept_at_s))
+    files = [
+        KeptFile(name=name, kept_at=oldest[name], is_missing=not os.path.lexists(root / name))
+        for name in sorted(oldest)[:_PAGE]
+    ]
+    return KeptFilesData(files=files, has_more=len(oldest) > _PAGE)
+
+
+def bring_back(root: Path, versions: Mapping[str, int]) -> UndeletedData:
+    """Move the `versions`, each a name with the time when it was set aside, back into the upload folder `root`.
+
+    The other nodes set a file aside that this replaces.
+    """
+    restored, failures = 0, []
+    mode = stat.S_IMODE(root.stat().st_mode)
+    for name, kept_at_s in versions.items():
+        target = root / name
+        try:
+            if ".." in target.parts or not target.is_relative_to(root):
+                raise OSError("it is not in the folder")
+            version = _version_path(name, kept_at_s)
+            version.lstat()
+            for parent in reversed(target.parents):
+                if not parent.exists():
+                    parent.mkdir()
+                    parent.chmod(mode)
+            # A move may be a copy, and nobody must see half of that.
+            Path(shutil.move(version, target.with_name(f"{TEMPORARY_PREFIX}{os.getpid()}.tmp"))).replace(target)
+            restored += 1
+        except OSError as error:
+            failures.append(f"{name}: {reason(error)}")
+    return UndeletedData(restored=restored, failures=failures[:_MOST_FAILURES])
+
+
+def _versions() -> Iterator[tuple[str, int]]:
+    """Yield the original name of each kept version, with the time when it was set aside."""
+    for kept_name in _files_in(KEPT):
+        if match := _VERSION.fullmatch(kept_name):
+            with suppress(ValueError):
+                yield match[1] + (match[3] or ""), calendar.timegm(time.strptime(match[2], _TIME))
+
+
+def _version_path(name: str, kept_at_s: int) -> Path:
+    """Return where Syncthing keeps the version of `name` that it has set aside at `kept_at_s`."""
+    base = os.path.basename(name)
+    suffix = base[base.rindex(".") :] if "." in base else ""
+    return KEPT / f"{name.removesuffix(suffix)}~{time.strftime(_TIME, time.gmtime(kept_at_s))}{suffix}"
+
+
+def _files_in(top: Path) -> Iterator[str]:
+    """Yield the names of all files below the folder `top`, which may be missing."""
+    for folder, _, files in os.walk(top):
+        for file in files:
+            yield os.path.join(folder, file).removeprefix(f"{top}/")

@@ -1,0 +1,63 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Turns the status of an upload folder's agent into findings. Pure, except that advice depends on the distribution."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from farmd.base.packages import install_advice
+from farmd.base.phrases import counted, in_bytes, some_of
+from farmd.base.terminal import printable_line
+from farmd.config.upload_folders import STACK_UPLOADS, UploadFolder
+from farmd.findings.catalogue import upload_folders as findings
+from farmd.findings.finding import Finding
+from farmd.uploads.records import LEAST_FREE_PERCENT, AgentState, AgentStatus, PeerReport, unit_of
+
+_HALTS = {
+    AgentState.NO_PROGRAM: findings.UPLOADS_WITHOUT_SYNCTHING,
+    AgentState.MISSING: findings.UPLOADS_MISSING,
+    AgentState.UNMOUNTED: findings.UPLOADS_UNMOUNTED,
+    AgentState.DATABASE: findings.UPLOADS_HOLD_DATABASE,
+    AgentState.FAILED: findings.UPLOADS_HALTED,
+}
+
+
+def behind(folder: UploadFolder, me: str, own: AgentStatus | None) -> Finding:
+    """Return the reason why the node `me`, whose agent has the status `own`, gets no clients because of `folder`."""
+    cause = f"it lacks {counted(own.lacking, 'change')}" if own and own.lacking else ""
+    return findings.UPLOADS_BEHIND(module=folder.module, path=folder.path, me=me, cause=cause)
+
+
+def troubles(
+    folder: UploadFolder, me: str, own: AgentStatus, peers: Mapping[str, PeerReport | None]
+) -> Iterator[Finding]:
+    """Yield all that is wrong with `folder` on the node `me`, by its agent's status `own` and the `peers`' reports."""
+    about = {"module": folder.module, "path": folder.path, "me": me}
+    unit = unit_of(folder.ident)
+    if own.state.is_halted:
+        is_stacks = own.state is AgentState.MISSING and folder.path.is_relative_to(STACK_UPLOADS)
+        kind = findings.UPLOADS_NOT_IN_USE if is_stacks else _HALTS[own.state]
+        yield kind(**about, unit=unit, cause=printable_line(own.cause), advice=install_advice("syncthing"))
+    # One per cent earlier than Syncthing, so that there is time to act.
+    if own.free_bytes * 100 < own.disk_bytes * (LEAST_FREE_PERCENT + 1):
+        free = in_bytes(own.free_bytes)
+        yield findings.UPLOADS_DISK_FULL(**about, cause=free, least=LEAST_FREE_PERCENT, kept_in=own.kept_in)
+    elif own.failures and own.owner:
+        yield findings.UPLOAD_FILES_FAIL(**about, cause=_names(own.failures[:2]), user=own.owner.user)
+    for node, peer in peers.items() if own.state is AgentState.RUNNING else ():
+        index = own.peers.get(peer.device) if peer else None
+        if peer and peer.state is AgentState.RUNNING and not (index and index.is_connected):
+            yield findings.UPLOADS_PEER_UNREACHABLE(**about, peer=node, port=folder.port, unit=unit)
+    if own.unavailable:
+        yield findings.UPLOADS_ELSEWHERE(**about, cause=_names(own.unavailable))
+    if own.conflicts:
+        yield findings.UPLOADS_CONFLICT(**about, cause=_names(own.conflict_names), kept_in=own.kept_in)
+    if own.long_open:
+        yield findings.UPLOAD_STAYS_OPEN(**about, cause=_names(own.long_open))
+    if own.is_unwatched:
+        yield findings.UPLOADS_UNWATCHED(**about, unit=unit)
+
+
+def _names(names: Sequence[str]) -> str:
+    """Return some of the `names`, which visitors have chosen, as harmless text."""
+    return printable_line(some_of([name[:200] for name in names], 3))

@@ -1,0 +1,204 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Runs the distribution's Syncthing for one folder, and calls its REST API over a Unix socket. Raises OSError."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import os
+import secrets
+import shutil
+import socket
+import subprocess
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlencode
+from xml.etree import ElementTree
+from xml.sax.saxutils import quoteattr
+
+from farmd.base import programs
+from farmd.base.files.durable import replace_file, sync_folder, sync_tree
+from farmd.base.files.handles import scoped
+from farmd.model.network.rules import at_port
+from farmd.uploads.records import LEAST_FREE_PERCENT, AgentSettings
+
+PROGRAM = "syncthing"
+MOST_VERSIONS = 100
+_CALL_S = 30.0
+_STOP_S = 20.0
+
+_CONFIG = """\
+<configuration version="36">
+  <folder id="{share}" path={path} type="sendreceive" rescanIntervalS="0" fsWatcherEnabled="false"
+      autoNormalize="false">
+    {members}
+    <minDiskFree unit="%">{least_free}</minDiskFree>
+    <versioning type="simple">
+      <param key="keep" val="{most_versions}"/>
+      <!-- Version 1.19 would go by the time of a file's last change. farmd goes by when it was set aside. -->
+      <cleanupIntervalS>0</cleanupIntervalS>
+      <!-- The folder above this process's working directory may be closed to its user. -->
+      <fsPath>/proc/self/cwd/kept</fsPath>
+      <fsType>basic</fsType>
+    </versioning>
+    <maxConflicts>-1</maxConflicts>
+    <caseSensitiveFS>true</caseSensitiveFS>
+    <scanProgressIntervalS>-1</scanProgressIntervalS>
+    <pullerPauseS>5</pullerPauseS>
+    <pullerDelayS>0</pullerDelayS>
+    <disableTempIndexes>true</disableTempIndexes>
+  </folder>
+  {devices}
+  <gui enabled="true" tls="false">
+    <address>{socket}</address>
+    <unixSocketPermissions>0600</unixSocketPermissions>
+    <apikey>{api_key}</apikey>
+  </gui>
+  <options>
+    <listenAddress>tcp://{listen}</listenAddress>
+    <globalAnnounceEnabled>false</globalAnnounceEnabled>
+    <localAnnounceEnabled>false</localAnnounceEnabled>
+    <relaysEnabled>false</relaysEnabled>
+    <natEnabled>false</natEnabled>
+    <stunKeepaliveStartS>0</stunKeepaliveStartS>
+    <urAccepted>-1</urAccepted>
+    <crashReportingEnabled>false</crashReportingEnabled>
+    <autoUpgradeIntervalH>0</autoUpgradeIntervalH>
+    <startBrowser>false</startBrowser>
+    <announceLANAddresses>false</announceLANAddresses>
+    <reconnectionIntervalS>5</reconnectionIntervalS>
+    <progressUpdateIntervalS>-1</progressUpdateIntervalS>
+    <setLowPriority>false</setLowPriority>
+    <minHomeDiskFree unit="MB">50</minHomeDiskFree>
+  </options>
+</configuration>
+"""
+_DEVICE = '<device id="{device}" name={node} compression="never"><address>tcp://{address}</address></device>'
+
+
+def is_installed() -> bool:
+    """Return whether this node has Syncthing."""
+    return shutil.which(PROGRAM) is not None
+
+
+def config_text(settings: AgentSettings, folder: Path, api_socket: Path, api_key: str) -> str:
+    """Return Syncthing's config.xml for the real path `folder`, in the format of 1.19, which later versions read."""
+    devices = []
+    for node, peer in settings.peers.items():
+        address = at_port(ip_address(peer.address), settings.port)
+        devices.append(_DEVICE.format(device=peer.device, node=quoteattr(node), address=address))
+    return _CONFIG.format(
+        share=settings.share,
+        path=quoteattr(str(folder)),
+        members="".join(f'<device id="{peer.device}"/>' for peer in settings.peers.values()),
+        least_free=LEAST_FREE_PERCENT,
+        most_versions=MOST_VERSIONS,
+        devices="\n  ".join(devices),
+        socket=api_socket,
+        api_key=api_key,
+        listen=at_port(ip_address(settings.address), settings.port),
+    )
+
+
+class Syncthing:
+    """The Syncthing whose key, settings and index are in the folder `home`."""
+
+    def __init__(self, settings: AgentSettings, home: Path) -> None:
+        self._settings = settings
+        self._home = home
+        self._socket = home / "api.sock"
+        self._unclean_mark = home / "running"
+        self._api_key = secrets.token_hex(16)
+        # STMONITORED: without a second process that restarts the first.
+        self._environment = {"PATH": os.environ.get("PATH", os.defpath), "HOME": str(home), "TZ": "UTC"}
+        self._environment |= {"STMONITORED": "yes", "STNOUPGRADE": "1", "STNODEFAULTFOLDER": "1"}
+        self._process: subprocess.Popen[bytes] | None = None
+        self._flushed: dict[str, int] = {}
+
+    def make_key(self) -> str:
+        """Make this node's key unless it exists, and return its device ID."""
+        file = self._home / "device"
+        if not file.exists():
+            for name in ("config.xml", "cert.pem", "key.pem"):
+                (self._home / name).unlink(missing_ok=True)
+            self._run("generate", f"--home={self._home}")
+            own = ElementTree.parse(self._home / "config.xml").findall("device")[0]
+            sync_tree(self._home)
+            replace_file(file, own.attrib["id"].encode())
+        return file.read_text()
+
+    def start(self, folder: Path) -> None:
+        """Start Syncthing for `folder`. It keeps old versions below this process's working directory."""
+        text = config_text(self._settings, folder, self._socket, self._api_key)
+        replace_file(self._home / "config.xml", text.encode())
+        argv = [PROGRAM, "serve", "--no-browser", f"--home={self._home}"]
+        if self._unclean_mark.exists():
+            # The index may have lost changes that peers have heard of. They would skip others with the same numbers.
+            is_version_1 = "--reset-deltas" in self._run("serve", "--help")
+            argv.append("--reset-deltas" if is_version_1 else "--debug-reset-delta-idxs")
+        self._unclean_mark.touch()
+        sync_folder(self._home)
+        self._process = subprocess.Popen(argv, stdin=subprocess.DEVNULL, env=self._environment)
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the started process has ended."""
+        return self._process is not None and self._process.poll() is not None
+
+    def stop(self) -> None:
+        """End Syncthing, if it runs. If it closes its index in order, the next start trusts that index."""
+        if self._process is None or self.has_ended:
+            return
+        self._process.terminate()
+        try:
+            if self._process.wait(_STOP_S) == 0:
+                self.flush_index()
+                self._unclean_mark.unlink()
+        except subprocess.TimeoutExpired:
+            self._process.kill()
+
+    def flush_index(self) -> None:
+        """Make the index durable, which Syncthing does not.
+
+        Else: 1. a power cut takes the record of a received file; 2. a peer deletes the file; 3. this node takes its own
+        copy for a new upload, and brings it back.
+        """
+        times = {}
+        for path in self._home.glob("index-*/*"):
+            with suppress(FileNotFoundError), scoped(os.open(path, os.O_RDONLY)) as fd:
+                times[path.name] = os.fstat(fd).st_mtime_ns
+                if times[path.name] != self._flushed.get(path.name):
+                    os.fsync(fd)
+        self._flushed = times
+
+    def get(self, path: str, **query: str | int) -> Any:
+        """Return the JSON answer to a GET of `path` below /rest, about the folder."""
+        return json.loads(self._call("GET", path, list(query.items()), _CALL_S))
+
+    def scan(self, names: Sequence[str]) -> None:
+        """Have Syncthing look at these `names` in the folder, and wait for that. The name "" is the whole folder."""
+        self._call("POST", "db/scan", [("sub", os.fsencode(name)) for name in names], None)
+
+    def _call(self, method: str, path: str, query: Sequence[tuple[str, object]], timeout_s: float | None) -> bytes:
+        """Send one request about the folder, and return the body of its answer."""
+        target = f"/rest/{path}?{urlencode([('folder', self._settings.share), *query])}"
+        with closing(http.client.HTTPConnection("localhost")) as connection:
+            connection.sock = socket.socket(socket.AF_UNIX)
+            connection.sock.settimeout(timeout_s)
+            connection.sock.connect(str(self._socket))
+            try:
+                connection.request(method, target, headers={"X-API-Key": self._api_key})
+                answer = connection.getresponse()
+                body = answer.read()
+            except http.client.HTTPException as error:
+                raise OSError(f"Syncthing's answer is cut off: {error!r}") from error
+        if answer.status != http.client.OK:
+            raise OSError(f"Syncthing answers: {body[:200].decode(errors='replace').strip()}")
+        return body
+
+    def _run(self, *arguments: str) -> str:
+        """Run a short command of Syncthing, and return its output."""
+        return programs.run([PROGRAM, *arguments], _CALL_S, environment=self._environment).checked()
