@@ -30,7 +30,7 @@ from farmd.operations.cluster_folder import InForce
 from farmd.operations.module_change import require_started, wait_for_module
 from farmd.operations.module_condition import condition, fault_of
 from farmd.operations.module_remove import refuse_removal, remove_module
-from farmd.operations.progress import Progress, Steps, done, is_restarting, retry, wait
+from farmd.operations.progress import Polls, Progress, Steps, done, ignoring_errors, is_restarting, retry
 from farmd.operations.restore import rebuild
 from farmd.operations.runner import OperationKind, Run
 from farmd.operations.sync import sync
@@ -208,17 +208,14 @@ def despite_restarts(call: Callable[[], T]) -> T:
     return retry(call, ANSWER_S, is_restarting, _AGAIN_S)
 
 
-def unpublished_paths(publisher: Clients, paths: Sequence[str], within_s: float = 0) -> Steps[list[str]]:
+def unpublished_paths(publisher: Clients, paths: Sequence[str], within_s: float = 0) -> list[str]:
     """Return those of the shared `paths` that have no version. The sync agent gets `within_s` to learn of new ones."""
     states: dict[str, str] = {}
-
-    def knows_all() -> bool:
-        """Fetch the states of the shared paths, and return whether the sync agent knows all of `paths`."""
-        states.update({path["path"]: path["state"] for path in publisher.client().sync().data["paths"]})
-        return states.keys() >= set(paths)
-
-    if paths:
-        yield from wait(knows_all, within_s)
+    for _ in Polls(within_s) if paths else ():
+        with ignoring_errors():
+            states |= {path["path"]: path["state"] for path in publisher.client().sync().data["paths"]}
+            if states.keys() >= set(paths):
+                break
     return [path for path in paths if states.get(path, "unpublished") == "unpublished"]
 
 
@@ -292,7 +289,7 @@ def _commit(cluster: Clients, now: InForce, order: FolderOrder, parts: Collectio
         yield Progress("primary", f"{name} has begun with the data of {first}", first)
     for node, restored in rebuild.restored_shared_paths(cluster, order.restores).items():
         in_force = [shared.path for shared in now.config.shared if shared.path in restored]
-        if paths := (yield from unpublished_paths(cluster.on(node), in_force, ANSWER_S)):
+        if paths := unpublished_paths(cluster.on(node), in_force, ANSWER_S):
             yield from map(as_progress, sync(cluster.on(node), "publish", paths, accept=["overwrite", *order.accept]))
     started = [module.name for module in now.config.modules if module.name in parts and module.pair is None]
     for name in started if now.config.me in now.config.nodes else ():
@@ -300,7 +297,7 @@ def _commit(cluster: Clients, now: InForce, order: FolderOrder, parts: Collectio
             require_started(data)
     publisher = cluster.on(None if order.publisher == now.config.me.name else order.publisher)
     own_paths = [shared.path for shared in now.config.shared if not shared.application]  # Those come by a deployment.
-    if paths := (yield from unpublished_paths(publisher, own_paths, ANSWER_S)):
+    if paths := unpublished_paths(publisher, own_paths, ANSWER_S):
         yield from map(as_progress, sync(publisher, "publish", paths, accept=list(order.accept)))
     for proxy in (proxy for proxy in order.unproven_proxies if proxy.to.partition(":")[0] in parts):
         plan = partial(cluster.client().plan_module, "proxy", proxy)  # It is refused while nothing listens there.
@@ -310,17 +307,11 @@ def _commit(cluster: Clients, now: InForce, order: FolderOrder, parts: Collectio
 def _await_ready(node: Clients, name: str) -> Steps[None]:
     """Wait until the module `name` is ready on `node`, unless it is not meant to run there. Raises FarmError."""
     state = f"{node.node or 'farmd'} does not answer"
-
-    def is_ready() -> bool:
-        """Return whether the module serves or stands by, and remember its state for messages."""
-        nonlocal state
+    for poll in Polls(_READY_S):
         with suppress(FarmError):  # Its farmd restarts for the change.
             state = condition(module := node.client().module(name).data)
-            is_left_off = module["mode"] != "mirror" and not (
-                module["wanted"] or module["trouble"] or module["waits_for"]
-            )
-            return module["serving"] or module["state"] == "SECOND" or is_left_off
-        return False
-
-    if not (yield from wait(is_ready, _READY_S, what=name, why=lambda: f": {state}")):
-        raise MODULE_DID_NOT_START.error(module=name, cause=state)
+            is_meant_to_run = module["mode"] == "mirror" or module["wanted"] or module["trouble"] or module["waits_for"]
+            if module["serving"] or module["state"] == "SECOND" or not is_meant_to_run:
+                return
+        yield from poll.remind(name, f": {state}")
+    raise MODULE_DID_NOT_START.error(module=name, cause=state)

@@ -27,7 +27,16 @@ from farmd.findings.catalogue.revisions import EDIT_BLOCKS_ROLLBACK, LAST_CHANGE
 from farmd.model.answers import ProblemData
 from farmd.model.cluster.nodes import SILENT
 from farmd.operations.clients import Clients
-from farmd.operations.progress import UNREACHED, Progress, Steps, answered, slow_call, wait, warnings_of
+from farmd.operations.progress import (
+    UNREACHED,
+    Polls,
+    Progress,
+    Steps,
+    answered,
+    ignoring_errors,
+    slow_call,
+    warnings_of,
+)
 
 _CHECK_S = 60.0
 """The timeout for a change. It is long, because the servers check the files before any server takes them."""
@@ -107,26 +116,28 @@ def reload(cluster: Clients) -> Steps[None]:
     """
     client = patient_client(cluster)
     answer = client.reload()
-    if not (yield from wait(lambda: _has_reloaded(client), _RELOAD_S)):
-        raise RELOAD_TIMED_OUT.error(waited=duration(_RELOAD_S))
+    yield from _await_reload(client)
     if not answer.data["accepted"]:
         raise RELOAD_NOT_ACCEPTED.error(cause=answer.data["text"])
     yield from answered("reload", answer)
 
 
-def _has_reloaded(client: Client) -> Steps[bool]:
-    """Return whether farmd has finished reloading, so that no restart is left to wait for.
+def _await_reload(client: Client) -> Steps[None]:
+    """Wait until farmd has finished reloading, so that no restart is left to wait for. Raises TimedOut.
 
-    The next farmd inherits the socket. If the socket has moved, this yields a remark and returns True.
+    The next farmd inherits the socket. If the socket has moved, this yields a remark and returns.
     """
-    try:
-        return client.reloaded().data["accepted"]
-    except DaemonUnreachable:
-        if client.path.exists():
-            raise
-        text = f"{client.path} is gone. If you have changed `api_socket`, name the new one with --socket"
-        yield Progress("reload", text, kind="remark")
-        return True
+    for _ in Polls(_RELOAD_S):
+        with ignoring_errors():
+            try:
+                if client.reloaded().data["accepted"]:
+                    return
+            except DaemonUnreachable:
+                if not client.path.exists():
+                    text = f"{client.path} is gone. If you have changed `api_socket`, name the new one with --socket"
+                    yield Progress("reload", text, kind="remark")
+                    return
+    raise RELOAD_TIMED_OUT.error(waited=duration(_RELOAD_S))
 
 
 def patient_client(cluster: Clients) -> Client:
@@ -139,14 +150,6 @@ def wait_in_force(cluster: Clients, made: int) -> Steps[Mapping[str, Any]]:
 
     farmd may restart meanwhile. Raises FarmError after about a minute.
     """
-    now: Mapping[str, Any] = {}
-
-    def is_settled() -> bool:
-        """Fetch farmd's configuration, and return whether the awaited revision is in force or superseded."""
-        nonlocal now
-        now = cluster.client().configuration().data
-        number = now["revision"]["number"]  # It is lower if only the other servers could write the revision.
-        return bool(number > made or (number == made and now["is_in_force"]))
 
     def why() -> str:
         """Return the hint for the waiting message if this node has no quorum, else ""."""
@@ -154,9 +157,14 @@ def wait_in_force(cluster: Clients, made: int) -> Steps[Mapping[str, Any]]:
         return no_quorum if _remedy_for_quorum(cluster) else ""
 
     within_s = _IN_FORCE_S * _timing_slack()
-    if not (yield from wait(is_settled, within_s, what=f"revision {made} to come into force", why=why)):
-        raise not_in_force(cluster, made, within_s)
-    return now
+    for poll in Polls(within_s):
+        with ignoring_errors():
+            now = cluster.client().configuration().data
+            number = now["revision"]["number"]  # It is lower if only the other servers could write the revision.
+            if number > made or (number == made and now["is_in_force"]):
+                return now
+        yield from poll.remind(f"revision {made} to come into force", why)
+    raise not_in_force(cluster, made, within_s)
 
 
 def wait_for_voters(cluster: Clients, achieved: str, most_s: float = math.inf) -> Steps[None]:
@@ -166,15 +174,13 @@ def wait_for_voters(cluster: Clients, achieved: str, most_s: float = math.inf) -
     timeout raises VOTERS_LATE, whose text begins with `achieved`: what has succeeded already.
     """
     waiting: ProblemData | None = None
-
-    def has_ended() -> bool:
-        """Return whether the change of voters is over, or waits only for something that is no error."""
-        nonlocal waiting
-        waiting = cluster.client().status().data.get("voter_change")
-        return waiting is None or waiting["severity"] != "error"
-
-    in_time = yield from wait(has_ended, min(_VOTERS_S, most_s), what="the voters of farm.toml to come into force")
-    if waiting is not None and not in_time:
+    for poll in Polls(min(_VOTERS_S, most_s)):
+        with ignoring_errors():
+            waiting = cluster.client().status().data.get("voter_change")
+            if waiting is None or waiting["severity"] != "error":
+                break
+        yield from poll.remind("the voters of farm.toml to come into force")
+    if waiting is not None and waiting["severity"] == "error":
         raise VOTERS_LATE.error(achieved=achieved, cause=waiting["text"], remedy=waiting["next_step"])
     if waiting is not None:
         yield Progress("voters", f"{waiting['text']}. {waiting['next_step']}.")

@@ -24,7 +24,7 @@ from farmd.model.rolling import RELEASE_ACTIONS, CanaryData, ReleaseOrder
 from farmd.operations import clock, follower
 from farmd.operations.archive import remove_unpacked
 from farmd.operations.clients import Clients
-from farmd.operations.progress import Progress, Steps, run, uninterrupted, wait
+from farmd.operations.progress import Polls, Progress, Steps, run, uninterrupted
 from farmd.operations.release import StagedRelease
 from farmd.operations.roll_leases import NodeGone
 from farmd.operations.rolling import Roll, RollPace, well_served
@@ -267,19 +267,16 @@ class _Rollout:
             """Fetch the canary node's verdict on its own requests."""
             return self._leases.ask(node, lambda client: client.canary(self._leases.ident)).data
 
-        def watch() -> Steps[bool]:
-            """Raise FarmError if the canary's requests or checks fail; otherwise return False to keep waiting."""
-            if cause := judge()["failure"]:
-                raise rolling.CANARY_FAILED.error(node=node, cause=cause)
-            if not well_served(self._leases.state(node)):
-                yield from self._roll.check(node, 0)
-            return False
-
         percent, seconds = self._order.canary_percent, self._order.canary_seconds
         self._start_measuring()
         yield from self._roll.give_back(node, percent)
         yield Progress("canary", f"{node}: gets {percent} % of the clients for {seconds} s", node)
-        yield from wait(watch, seconds, what=f"the canary {node}", every_s=_JUDGE_S, ignores=())
+        for poll in Polls(seconds, _JUDGE_S):
+            if cause := judge()["failure"]:
+                raise rolling.CANARY_FAILED.error(node=node, cause=cause)
+            if not well_served(self._leases.state(node)):
+                yield from self._roll.check(node, 0)
+            yield from poll.remind(f"the canary {node}")
         verdict = judge()
         if cause := verdict["failure"] or verdict["slowness"]:
             raise rolling.CANARY_FAILED.error(node=node, cause=cause)

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from farmd.base import programs
 from farmd.base.errors import reason
 from farmd.findings.catalogue.keepalived import DIRECTORS_NOT_SWITCHED
-from farmd.operations.progress import Progress, Steps, slow_call, wait
+from farmd.operations.progress import Polls, Progress, Steps, ignoring_errors, slow_call
 from farmd.operations.vip_survey import VipSurvey
 
 _COMMAND_S = 60.0
@@ -37,11 +37,6 @@ def _switch_directors(survey: VipSurvey, verb: str, command: str, is_done: Calla
     Then wait until `is_done` accepts the set of the VIPs in `survey` for which a host answers ARP. Raises
     DIRECTORS_NOT_SWITCHED if the command fails or the wait times out.
     """
-
-    def has_happened() -> Steps[bool]:
-        """Ask the nodes which VIPs answer ARP, and return whether that is the awaited state."""
-        return is_done({vip for data in (yield from survey.ask()).values() for vip in data["resolved"]})
-
     if command:
         yield Progress("directors", f"running --{verb}-command for the directors")
         if failure := (yield from slow_call(lambda: _run_shell(command), f"--{verb}-command")):
@@ -49,9 +44,13 @@ def _switch_directors(survey: VipSurvey, verb: str, command: str, is_done: Calla
     else:
         first = "backups" if verb == "stop" else "master"
         yield Progress("directors", f"now {verb} keepalived on the directors, the {first} first", kind="remark")
-    if not (yield from wait(has_happened, _COMMAND_S if command else _PERSON_S, what=f"the directors to {verb}")):
-        cause = "a host still answers for the VIPs" if verb == "stop" else "no host answers for the VIPs"
-        raise DIRECTORS_NOT_SWITCHED.error(verb=verb, cause=cause)
+    for poll in Polls(_COMMAND_S if command else _PERSON_S):
+        with ignoring_errors():
+            if is_done({vip for data in (yield from survey.ask()).values() for vip in data["resolved"]}):
+                return
+        yield from poll.remind(f"the directors to {verb}")
+    cause = "a host still answers for the VIPs" if verb == "stop" else "no host answers for the VIPs"
+    raise DIRECTORS_NOT_SWITCHED.error(verb=verb, cause=cause)
 
 
 def _run_shell(command: str) -> str:

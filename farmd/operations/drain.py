@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -29,11 +29,10 @@ from farmd.findings.catalogue.operations import (
     NOT_AGREED,
 )
 from farmd.findings.catalogue.timers import DRAIN_JOBS_RUN
-from farmd.model.answers import ModuleData
 from farmd.model.cluster.nodes import CONNECTIONS_CUT, SILENT, MemberState
 from farmd.model.runtime.events import EventType
 from farmd.operations.clients import Clients
-from farmd.operations.progress import Progress, Steps, answered, done, wait, warnings_of
+from farmd.operations.progress import Polls, Progress, Steps, answered, done, ignoring_errors, wait, warnings_of
 
 AWAY = SILENT | {MemberState.JOINING}
 _POLL_S = 0.5
@@ -135,27 +134,24 @@ def _follow_drain(
     shown: DrainProgress | None = None
     current: DrainProgress | None = None
     has_begun, answers = False, True
-
-    def has_ended() -> Steps[bool]:
-        """Poll the drain and yield any news. Return whether the node is drained or has gone away."""
-        nonlocal first, shown, current, has_begun, answers
-        polled = _fetch_drain_progress(client, node)
-        if answers and polled is None:
-            text = "farmd does not answer; it may be restarting. The drain goes on, and so does this waiting"
-            yield Progress("waiting", text, kind="remark")
-        current, answers = polled or current, polled is not None
-        if polled is None:
-            return False
-        if polled.is_news(shown):
-            if shown is None and not polled.done:
+    for _ in Polls(limit_s, _POLL_S):
+        if (polled := _fetch_drain_progress(client, node)) is None:
+            if answers:
+                text = "farmd does not answer; it may be restarting. The drain goes on, and so does this waiting"
+                yield Progress("waiting", text, kind="remark")
+            answers = False
+            continue
+        first, current, answers = first or polled, polled, True
+        if current.is_news(shown):
+            if shown is None and not current.done:
                 yield Progress("waiting", "Ctrl-C ends this waiting, and not the drain", kind="remark")
-            yield polled.as_progress()
-            shown = polled
-        first, has_begun = first or polled, has_begun or polled.state == MemberState.DRAINING
-        _require_drain_continues(polled, has_begun=has_begun)
-        return polled.done or polled.state in AWAY
-
-    if not (yield from wait(has_ended, limit_s, every_s=_POLL_S, ignores=())) or first is None or current is None:
+            yield current.as_progress()
+            shown = current
+        has_begun |= current.state == MemberState.DRAINING
+        _require_drain_continues(current, has_begun=has_begun)
+        if current.done or current.state in AWAY:
+            break
+    else:
         raise _drain_timeout_error(node, current, limit_s)
     if not current.done:
         yield from _report_absent_node(first, current)
@@ -217,25 +213,23 @@ def _cut_connection_events(cluster: Clients, node: str, waited_s: float) -> list
 def _wait_for_jobs(cluster: Clients, node: str, within_s: float) -> Steps[None]:
     """Wait up to `within_s` until the timers' jobs and the stopping workers on `node` have ended. Raises TimedOut."""
     jobs: list[str] = []
-
-    def have_ended() -> bool:
-        """Ask `node` for its jobs, and return whether none is left."""
-        jobs[:] = _running_jobs(cluster.on(node).client().modules().data["modules"])
-        return not jobs
-
     with suppress(FarmError):  # Servers of a farm that was set up by hand cannot ask each other.
         if any(module["mode"] == "light" for module in cluster.client().status().data.get("modules", ())):
-            have_ended()
+            jobs = list(_running_jobs(cluster.on(node)))
     if not jobs:
         return
-    yield Progress("timers", f"waiting for the end of {listed(jobs)}", node, {"jobs": list(jobs)}, kind="remark")
-    if not (yield from wait(have_ended, within_s, what=f"the jobs on {node}", every_s=_POLL_S)):
-        raise DRAIN_JOBS_RUN.error(node=node, jobs=jobs)
+    yield Progress("timers", f"waiting for the end of {listed(jobs)}", node, {"jobs": jobs}, kind="remark")
+    for poll in Polls(within_s, _POLL_S):
+        with ignoring_errors():
+            if not (jobs := list(_running_jobs(cluster.on(node)))):
+                return
+        yield from poll.remind(f"the jobs on {node}")
+    raise DRAIN_JOBS_RUN.error(node=node, jobs=jobs)
 
 
-def _running_jobs(modules: Iterable[ModuleData]) -> Iterator[str]:
-    """Yield a phrase for each timer's job that runs, and each single instance that stops, among a node's `modules`."""
-    for module in modules:
+def _running_jobs(node: Clients) -> Iterator[str]:
+    """Yield a phrase for each timer's job that runs on `node`, and each single instance that stops there."""
+    for module in node.client().modules().data["modules"]:
         if module["mode"] == "light" and module.get("stopping"):
             yield f"the job of {module['name']}"
         for timer in module.get("timers", ()):
@@ -312,12 +306,10 @@ def _follow_leave(client: Client, seen: int, within_s: float) -> Steps[None]:
     """
     last: DrainProgress | None = None
     has_begun, answered_s = False, time.monotonic()
-
-    def has_left() -> Steps[bool]:
-        """Poll farmd's events and status, yield any news, and return whether the node has left the cluster."""
-        nonlocal last, has_begun, answered_s, seen
+    # The request for events does the waiting. A pause could miss the last events of a farmd that ends.
+    for _ in Polls(within_s, _POLL_S / 50):
         if (asked_s := time.monotonic()) >= answered_s + _RESTART_S:
-            raise LEAVE_UNCONFIRMED.error()
+            break
         try:
             for event in client.events(after=seen, wait_s=_POLL_S if last else 0).data["events"]:
                 if event["type"] == EventType.LEAVE_FAILED:
@@ -332,19 +324,17 @@ def _follow_leave(client: Client, seen: int, within_s: float) -> Steps[None]:
             me = next((member for member in client.status().data["members"] if member["self"]), None)
         except (DaemonUnreachable, PeerError, TimedOut) as error:
             # Without systemd, farmd ends once its node has left. Before that it may restart, and the leave goes on.
-            return has_begun and answered_s < asked_s and not isinstance(error, TimedOut)
+            if has_begun and answered_s < asked_s and not isinstance(error, TimedOut):
+                return
+            continue
         if me is None:
-            return True  # The node has left. Its farmd still runs, outside the farm.
+            return  # The node has left. Its farmd still runs, outside the farm.
         current = DrainProgress(me["name"], me["state"], me["connections"])
         # A leaving node is in no view for a moment, so its state is JOINING. Do not show that state.
         if current != last and not has_begun and current.state != MemberState.JOINING:
             yield current.as_progress()
         last = current
-        return False
-
-    # The request for events does the waiting. A pause could miss the last events of a farmd that ends.
-    if not (yield from wait(has_left, within_s, every_s=_POLL_S / 50, ignores=())):
-        raise LEAVE_UNCONFIRMED.error()
+    raise LEAVE_UNCONFIRMED.error()
 
 
 def _served_groups(client: Client, by: str = "") -> set[str]:

@@ -57,7 +57,7 @@ class FolderRequest:
             order = self._order(now, staged)
             order, unconfirmed = (yield from self._with_restores(now, staged, order)) if self.restores else (order, [])
             notes = [f"{name} goes back to its newest backup, and its data are set aside" for name in unconfirmed]
-            if difference := "\n\n".join(filter(None, [(yield from self._check(now, staged, order)), *notes])):
+            if difference := "\n\n".join(filter(None, [self._check(now, staged, order), *notes])):
                 yield from warnings_of("files", staged.remarks)
                 yield Progress("difference", difference, kind="result")
             if not self.is_dry_run:
@@ -118,7 +118,7 @@ class FolderRequest:
                 text = f"{module.name} has no [backup] table, so it begins with the data that {pair.nodes[0]} has now"
                 yield Progress("restore", text, kind="warning")
         known, publisher = [shared.path for shared in now.config.shared], self.cluster.on(order.publisher)
-        unpublished = yield from apply_folder.unpublished_paths(publisher, known, apply_folder.ANSWER_S)
+        unpublished = apply_folder.unpublished_paths(publisher, known, apply_folder.ANSWER_S)
         unpublished += [shared.path for shared in staged.config.shared if shared.path not in known]
         in_use = {folder.path for folder in now.config.uploads}
         new_uploads = [str(folder.path) for folder in staged.config.uploads if folder.path not in in_use]
@@ -126,7 +126,7 @@ class FolderRequest:
         older = [module for module, _ in mirrors if module.name not in (*order.first_primaries, *staged.lacking)]
         return replace(order, restores=tuple(restores)), rebuild.unconfirmed_mirrors(self.cluster, older)
 
-    def _check(self, now: InForce, staged: StagedFolder, order: FolderOrder) -> Steps[str]:
+    def _check(self, now: InForce, staged: StagedFolder, order: FolderOrder) -> str:
         """Have all nodes check `order`, and return what it changes and disturbs; "" if nothing. Raises FarmError."""
         if order.confirm_s and order.removes:
             raise FOLDER_NOT_UNDONE.error(modules=order.removes)
@@ -141,7 +141,7 @@ class FolderRequest:
         publisher = self.cluster.on(None if order.publisher == now.config.me.name else order.publisher)
         shared = [shared.path for shared in staged.config.shared if not shared.application]
         known_within_s = apply_folder.ANSWER_S if staged.files == now.files else 0
-        if paths := (yield from apply_folder.unpublished_paths(publisher, shared, known_within_s)):
+        if paths := apply_folder.unpublished_paths(publisher, shared, known_within_s):
             restored = [path for first in order.restores for path in first.job.shared_paths]
             if restored:
                 parts.append(f"The first version of {listed(restored)} comes from the backup")

@@ -54,7 +54,7 @@ from farmd.operations.clients import Clients
 from farmd.operations.directors import start_directors, stop_directors
 from farmd.operations.module_change import is_managed, refuse_other_edits
 from farmd.operations.operator import Operator
-from farmd.operations.progress import Progress, Steps, wait
+from farmd.operations.progress import Polls, Progress, Steps, ignoring_errors, wait
 from farmd.operations.vip_survey import Ports, VipAnswers, VipSurvey
 
 _STOP = "systemctl disable --now keepalived"
@@ -402,25 +402,19 @@ class _TakeOver:
         `start` stops keepalived, and `stop` starts keepalived again.
         """
         client, failure = self._cluster.on(node).client(), ""
-
-        def has_accepted() -> bool:
-            """Send the command to the helper module, and return whether farmd has answered."""
-            return bool(client.order_module(_SWITCH, verb))
-
-        def has_ended() -> bool:
-            """Return whether the helper module has reached the commanded state, or has failed."""
-            nonlocal failure
-            data = client.module(_SWITCH).data
-            if verb == "stop":
-                return (data["state"], data["readiness"]) == ("STOP", "NotReady")
-            if data["restarts"] or data["trouble"]:
-                failure = data["decisions"][-1]["cause"] if data["decisions"] else data["trouble"]
-            return bool(failure) or (data["state"], data["readiness"]) == ("UP", "Ready")
-
-        if not ((yield from wait(has_accepted, _WITHIN_S)) and (yield from wait(has_ended, _WITHIN_S))) or failure:
-            raise KEEPALIVED_NOT_SWITCHED.error(
-                node=node, verb="stop" if verb == "start" else "start", cause=failure or "no answer in time"
-            )
+        has_accepted = yield from wait(lambda: bool(client.order_module(_SWITCH, verb)), _WITHIN_S)
+        for _ in Polls(_WITHIN_S) if has_accepted else ():
+            with ignoring_errors():
+                data = client.module(_SWITCH).data
+                if verb == "start" and (data["restarts"] or data["trouble"]):
+                    failure = data["decisions"][-1]["cause"] if data["decisions"] else data["trouble"]
+                if failure:
+                    break
+                if (data["state"], data["readiness"]) == (("UP", "Ready") if verb == "start" else ("STOP", "NotReady")):
+                    return
+        raise KEEPALIVED_NOT_SWITCHED.error(
+            node=node, verb="stop" if verb == "start" else "start", cause=failure or "no answer in time"
+        )
 
     def _module_statuses(self, module: ModuleConfig) -> dict[str, ModuleData]:
         """Fetch the status of `module` from each node that may serve it, by node name."""
@@ -434,18 +428,17 @@ class _TakeOver:
         `step` as the advice.
         """
         owners: dict[str, str] = {}
-        statuses: dict[str, ModuleData] = {}
-
-        def has_owner(module: ModuleConfig) -> bool:
-            """Fetch the statuses of `module`, record who serves it, and return whether any node does."""
-            statuses.update(self._module_statuses(module))
-            serving = [node for node, data in statuses.items() if data["serving"]]
-            owners[module.name] = _serving_node(statuses) if module.floating else listed(serving)
-            return bool(owners[module.name])
-
         for module in self._modules:
-            statuses.clear()
-            if not (yield from wait(lambda: has_owner(module), _WITHIN_S, what=f"an owner of {module.name}")):  # noqa: B023
+            statuses: dict[str, ModuleData] = {}
+            for poll in Polls(_WITHIN_S):
+                with ignoring_errors():
+                    statuses = self._module_statuses(module)
+                    serving = [node for node, data in statuses.items() if data["serving"]]
+                    owners[module.name] = _serving_node(statuses) if module.floating else listed(serving)
+                    if owners[module.name]:
+                        break
+                yield from poll.remind(f"an owner of {module.name}")
+            else:
                 raise _unserved_error(module, statuses, step)
         return owners
 

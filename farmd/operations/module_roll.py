@@ -19,7 +19,7 @@ from farmd.model.answers import ModuleData
 from farmd.model.rolling import ModuleRollOrder
 from farmd.model.runtime.callers import AccessRole
 from farmd.operations.module_condition import condition, jobs_module_of, start_failure
-from farmd.operations.progress import Progress, Steps, done, wait
+from farmd.operations.progress import Polls, Progress, Steps, done, wait
 from farmd.operations.roll_leases import NodeGone
 from farmd.operations.rolling import Roll, RollPace
 from farmd.operations.runner import OperationKind, Run
@@ -190,27 +190,26 @@ def _await_start(roll: Roll, node: str, module: str, within_s: float) -> Steps[M
 
     Raises FarmError if it fails to start, or is not ready within `within_s` after its stop.
     """
-    data = _status_on(roll, node, module)
-
-    def is_settled() -> bool:
-        """Fetch the module's status, and return whether it is ready or has failed to start."""
-        nonlocal data
-        data = _status_on(roll, node, module)
-        return data["readiness"] == "Ready" or bool(start_failure(data))
-
     place = f"module {module} on {node}"
     # A worker finishes its job, and that is no slow start. farmd ends a stop that takes too long.
-    yield from wait(lambda: is_settled() or not data.get("stopping"), inf, what=f"the stop of {place}", ignores=())
-    if not (yield from wait(is_settled, within_s, what=place, ignores=())):
-        cause = data["waits_for"] or next((check["text"] for check in data["checks"] if check["state"] != "up"), "")
-        late = MODULE_TIMED_OUT.error(
-            module=module,
-            state=state_word(data["state"]),
-            readiness=data["readiness"],
-            within_s=within_s,
-            waits_for=printable(cause),
-        )
-        raise reworded(late, subject=place)
-    if cause := start_failure(data):
-        raise reworded(MODULE_DID_NOT_START.error(module=module, cause=cause), subject=place)
-    return data
+    for poll in Polls(inf):
+        data = _status_on(roll, node, module)
+        if data["readiness"] == "Ready" or start_failure(data) or not data.get("stopping"):
+            break
+        yield from poll.remind(f"the stop of {place}")
+    for poll in Polls(within_s):
+        data = _status_on(roll, node, module)
+        if cause := start_failure(data):
+            raise reworded(MODULE_DID_NOT_START.error(module=module, cause=cause), subject=place)
+        if data["readiness"] == "Ready":
+            return data
+        yield from poll.remind(place)
+    cause = data["waits_for"] or next((check["text"] for check in data["checks"] if check["state"] != "up"), "")
+    late = MODULE_TIMED_OUT.error(
+        module=module,
+        state=state_word(data["state"]),
+        readiness=data["readiness"],
+        within_s=within_s,
+        waits_for=printable(cause),
+    )
+    raise reworded(late, subject=place)

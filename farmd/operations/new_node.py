@@ -9,7 +9,7 @@ from farmd.findings.catalogue.upload_folders import UPLOADS_BEHIND
 from farmd.model.answers import FarmStatus, ModuleData
 from farmd.operations.clients import Clients
 from farmd.operations.module_condition import condition, start_failure
-from farmd.operations.progress import Progress, Steps, wait
+from farmd.operations.progress import Polls, Progress, Steps, ignoring_errors, wait
 
 _SERVES_S = 900.0
 """`prepare` may download and build for minutes."""
@@ -30,33 +30,25 @@ def wait_until_serving(cluster: Clients, node: str) -> Steps[list[str]]:
     lacks = {"": "its farmd does not answer"}
     reported: set[str] = set()
     stuck_polls = 0
-
-    def is_settled() -> Steps[bool]:
-        """Fetch the node's status, and return whether waiting longer is of no use."""
-        nonlocal lacks, stuck_polls
-        status = client.status().data
-        modules = client.modules().data["modules"]
-        lacks = _lacks_of(status, modules)
-        for module in modules:
-            if module["name"] not in lacks and module["name"] not in reported and "" not in lacks:
-                reported.add(module["name"])
-                yield Progress("module", f"{module['name']} is ready on {node}", node, {"module": module["name"]})
-        is_coming = _are_files_coming(status) or any(
-            module["name"] in lacks and _is_coming(module) for module in modules
-        )
-        stuck_polls = 0 if is_coming else stuck_polls + 1
-        needs_person = all(module["name"] not in lacks or _needs_person(module) for module in modules)
-        return not lacks or (needs_person and "" not in lacks) or stuck_polls >= _SETTLE_POLLS
-
-    def first_lack() -> str:
-        """Return the end of a reminder: the first thing that the node lacks."""
-        return f": {next(iter(lacks.values()))}"
+    for poll in Polls(_SERVES_S, _POLL_S):
+        with ignoring_errors():
+            status = client.status().data
+            modules = client.modules().data["modules"]
+            lacks = _lacks_of(status, modules)
+            for module in modules:
+                if module["name"] not in lacks and module["name"] not in reported and "" not in lacks:
+                    reported.add(module["name"])
+                    yield Progress("module", f"{module['name']} is ready on {node}", node, {"module": module["name"]})
+            unready = [module for module in modules if module["name"] in lacks]
+            stuck_polls = 0 if _are_files_coming(status) or any(map(_is_coming, unready)) else stuck_polls + 1
+            if ("" not in lacks and all(map(_needs_person, unready))) or stuck_polls >= _SETTLE_POLLS:
+                break
+        yield from poll.remind(f"{node} to serve", f": {next(iter(lacks.values()))}")
 
     def serves_all_ports() -> bool:
         """Return whether the node has seen a listener for each of its rules."""
         return all(service["served"] for service in client.status().data.get("services", ()))
 
-    yield from wait(is_settled, _SERVES_S, what=f"{node} to serve", why=first_lack, every_s=_POLL_S)
     if reported and not lacks:
         yield from wait(serves_all_ports, _LISTENERS_S)
     return list(lacks.values())

@@ -27,10 +27,19 @@ from farmd.findings.finding import Finding, reworded
 from farmd.install.system_update import REPORT_SCRIPT, UPDATE_SCRIPT, parse_report
 from farmd.model.answers import FarmStatus, MemberData
 from farmd.model.cluster.nodes import MemberState, Role
-from farmd.model.patching import DRAIN_OWNER, PatchJobData, PatchOrder, PatchState
+from farmd.model.patching import DRAIN_OWNER, PatchOrder, PatchState
 from farmd.model.rolling import START_S
 from farmd.operations.drain import AWAY, drain_node
-from farmd.operations.progress import UNREACHED, Progress, Steps, done, is_unreached, retry, wait
+from farmd.operations.progress import (
+    UNREACHED,
+    Polls,
+    Progress,
+    Steps,
+    done,
+    ignoring_errors,
+    is_unreached,
+    retry,
+)
 from farmd.operations.roll_leases import NodeGone
 from farmd.operations.rolling import Roll, RollPace
 from farmd.operations.runner import OperationKind, Run
@@ -168,18 +177,12 @@ class _Patch:
 
         A patch that is under way waits longer, because the last node's step may still have its effects.
         """
-        reason: Finding | None = None
-
-        def is_spared() -> bool:
-            """Return whether the node is present and not needed, and remember why it is needed."""
-            nonlocal reason
+        for poll in Polls(self._within_s if self._state.finished else _SETTLE_S, _POLL_S):
             reason = why_needed(*self._statuses(), node, goes_down=self._order.reboot)
-            return reason is None and self._member(node)["state"] not in AWAY
-
-        within_s = self._within_s if self._state.finished else _SETTLE_S
-        what, why = f"the cluster to spare {node}", lambda: f": {reason.text if reason else 'it is away'}"
-        if not (yield from wait(is_spared, within_s, what=what, why=why, every_s=_POLL_S, ignores=())):
-            raise _refusal(node, reason) if reason else NodeGone
+            if reason is None and self._member(node)["state"] not in AWAY:
+                return
+            yield from poll.remind(f"the cluster to spare {node}", f": {reason.text if reason else 'it is away'}")
+        raise _refusal(node, reason) if reason else NodeGone
 
     @contextmanager
     def _hold_roll(self) -> Iterator[Roll]:
@@ -245,22 +248,19 @@ class _Patch:
         if doing:
             yield Progress("command", f"{node}: {doing}", node, within_s=min(self._within_s, limit_s))
         self._retry(lambda: client.begin_patch_job(state.job, command=script))
-        job = PatchJobData(is_running=True, status=None, lines=[], offset=0)
         lines: list[str] = []
-
-        def has_ended() -> Steps[bool]:
-            """Fetch the next lines of the job's output, and return whether it has ended and all are read."""
-            nonlocal job
-            offset = job["offset"]
+        offset = 0
+        for _ in Polls(limit_s, _POLL_S):
             job = self._retry(partial(client.patch_job, state.job, offset)).data
             for line in map(printable, job["lines"]):
                 if doing:
                     yield Progress("output", f"{node}:   {line}", node)
                 else:
                     lines.append(line)
-            return job["offset"] == offset and not job["is_running"]
-
-        if not (yield from wait(has_ended, limit_s, every_s=_POLL_S, ignores=())) and job["is_running"]:
+            if job["offset"] == offset and not job["is_running"]:  # It has ended, and all lines are read.
+                break
+            offset = job["offset"]
+        if job["is_running"]:
             yield from self._end_job(node)
             raise patching.PATCH_COMMAND_TIMED_OUT.error(node=node, within_s=limit_s)
         state.job = ""
@@ -333,15 +333,12 @@ class _Patch:
     def _await(self, node: str, what: str, why_not: Callable[[], str]) -> Steps[None]:
         """Wait until `why_not` returns "". On a timeout, raise an error that `node` is late with `what`."""
         cause = "farmd does not answer"
-
-        def holds() -> bool:
-            """Return whether nothing is left to wait for, and remember the cause if there is."""
-            nonlocal cause
-            return not (cause := why_not())
-
-        subject = f"{node}: {what}"
-        if not (yield from wait(holds, self._within_s, what=subject, why=lambda: f": {cause}", every_s=_POLL_S)):
-            raise patching.PATCH_NODE_LATE.error(node=node, within_s=self._within_s, what=what, cause=cause)
+        for poll in Polls(self._within_s, _POLL_S):
+            with ignoring_errors():
+                if not (cause := why_not()):
+                    return
+            yield from poll.remind(f"{node}: {what}", f": {cause}")
+        raise patching.PATCH_NODE_LATE.error(node=node, within_s=self._within_s, what=what, cause=cause)
 
     def _await_in_sync(self, node: str) -> Steps[None]:
         """Wait until the replicas on `node` have caught up with their primaries."""

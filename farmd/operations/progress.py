@@ -3,8 +3,11 @@
 
     def restart(cluster: Clients, node: str) -> Steps[None]:
         yield Progress("restart", f"{node} restarts", node)
-        if not (yield from wait(lambda: is_back(cluster, node), 60, what=f"{node} to come back")):
-            raise NOT_BACK.error(node=node)
+        for poll in Polls(60):
+            if not (cause := why_not_back(cluster, node)):
+                return
+            yield from poll.remind(f"{node} to come back", f": {cause}")
+        raise NOT_BACK.error(node=node, cause=cause)
 
 An operation prints nothing. It fails by raising an error of the catalogue.
 """
@@ -118,8 +121,47 @@ def uninterrupted() -> Iterator[None]:
         signal.signal(signal.SIGINT, before)
 
 
+class Polls:
+    """The rounds of a wait: one at once, and then one after each `every_s`, until `within_s` is over.
+
+    The loop's body runs at least once. A loop that ends by itself has timed out.
+    """
+
+    def __init__(self, within_s: float, every_s: float | None = None) -> None:
+        self._began_s = self._reminded_s = clock.now_s()
+        self._until_s, self._every_s = self._began_s + within_s, every_s or _POLL_S
+        self._has_just_reminded = False
+        """Showing a reminder may take long, so one more round follows it even after the deadline."""
+
+    def __iter__(self) -> Iterator[Polls]:
+        """Yield this object for each round, and sleep in between."""
+        yield self
+        while (left_s := self._until_s - clock.now_s()) > 0 or self._has_just_reminded:
+            self._has_just_reminded = False
+            clock.sleep(max(0, min(self._every_s, left_s)))
+            yield self
+
+    def remind(self, what: str, why: str | Callable[[], str] = "") -> Steps[None]:
+        """Say now and then that `what` is awaited. The line ends with `why`, or with what that returns."""
+        now_s = clock.now_s()
+        if (left_s := self._until_s - now_s) > 0 and now_s - self._reminded_s >= _REMIND_S:
+            self._reminded_s, self._has_just_reminded = now_s, True
+            reminder = _reminder(what, self._began_s, why() if callable(why) else why)
+            yield replace(reminder, within_s=0 if left_s == inf else left_s + _REMIND_S)
+
+
+@contextmanager
+def ignoring_errors(kinds: tuple[type[FarmError], ...] = (FarmError,)) -> Iterator[None]:
+    """Suppress the errors of these `kinds` in a poll, because farmd may be restarting. NotFound is always raised."""
+    try:
+        yield
+    except kinds as error:
+        if isinstance(error, NotFound):
+            raise
+
+
 def wait(
-    probe: Callable[[], bool | Steps[bool]],
+    condition: Callable[[], bool],
     within_s: float,
     *,
     what: str = "",
@@ -127,28 +169,18 @@ def wait(
     every_s: float | None = None,
     ignores: tuple[type[FarmError], ...] = (FarmError,),
 ) -> Steps[bool]:
-    """Poll `probe` every `every_s` for at most `within_s`, and return whether it became true.
+    """Poll `condition` every `every_s` for at most `within_s`, and return whether it became true.
 
-    A probe may yield progress itself. The errors in `ignores` count as false, because farmd may be restarting. NotFound
-    is always raised. With `what`, a long wait says now and then that it waits for that; the line ends with what `why`
-    returns.
+    The errors in `ignores` count as false. With `what`, a long wait yields the reminders of `Polls.remind`. A wait that
+    needs more of its polls than a yes or no loops over `Polls` itself.
     """
-    began_s = reminded_s = clock.now_s()
-    while True:
-        try:
-            probe_result = probe()
-            if (yield from probe_result) if isinstance(probe_result, Generator) else probe_result:
+    for poll in Polls(within_s, every_s):
+        with ignoring_errors(ignores):
+            if condition():
                 return True
-        except NotFound:
-            raise
-        except ignores:
-            pass
-        if (left_s := began_s + within_s - clock.now_s()) <= 0:
-            return False
-        if what and clock.now_s() - reminded_s >= _REMIND_S:
-            reminded_s = clock.now_s()
-            yield replace(_reminder(what, began_s, why()), within_s=0 if left_s == inf else left_s + _REMIND_S)
-        clock.sleep(min(every_s or _POLL_S, left_s))
+        if what:
+            yield from poll.remind(what, why)
+    return False
 
 
 def wait_until(condition: Callable[[], bool], within_s: float) -> bool:
@@ -161,14 +193,14 @@ def retry(call: Callable[[], T], within_s: float, is_passing: Callable[[FarmErro
 
     After `within_s`, the error is raised.
     """
-    until_s = clock.now_s() + within_s
-    while True:
+    for _ in Polls(within_s, every_s):
         try:
             return call()
         except FarmError as error:
-            if not is_passing(error) or (left_s := until_s - clock.now_s()) <= 0:
+            if not is_passing(error):
                 raise
-        clock.sleep(min(every_s, left_s))
+            last_error = error
+    raise last_error
 
 
 def is_restarting(error: FarmError) -> bool:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from farmd.base.errors import FarmError
 from farmd.base.phrases import some_of
 from farmd.findings.catalogue.keepalived import NOTHING_TO_REHEARSE, REHEARSAL_LOSES, REHEARSAL_STUCK, REHEARSAL_UNREADY
-from farmd.operations.progress import Progress, Steps, wait
+from farmd.operations.progress import Polls, Progress, Steps, ignoring_errors
 from farmd.operations.vip_survey import VipSurvey
 
 QUESTION = "Rehearse a failover? Each floating VIP moves away and back, which ends its connections"
@@ -59,13 +59,12 @@ class _Roles:
 
         Return "" on success, or else the name of a module for which it does not hold.
         """
-
-        def are_there() -> bool:
-            """Fetch the modules' roles, and return whether the awaited condition holds for all modules."""
-            self._poll()
-            return all(map(is_there, self.owners))
-
-        yield from wait(are_there, within_s, what="the modules' roles")
+        for poll in Polls(within_s):
+            with ignoring_errors():
+                self._poll()
+                if all(map(is_there, self.owners)):
+                    break
+            yield from poll.remind("the modules' roles")
         return next((name for name in self.owners if not is_there(name)), "")
 
     def move_off(self, nodes: Mapping[str, str]) -> Steps[None]:

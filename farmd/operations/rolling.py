@@ -18,7 +18,7 @@ from farmd.base.terminal import printable
 from farmd.findings.catalogue import rolling
 from farmd.model.rolling import DRAIN_S, START_S, CheckOutcome, RollData, RollStage
 from farmd.operations.clients import Clients
-from farmd.operations.progress import Progress, Steps, wait
+from farmd.operations.progress import Polls, Progress, Steps, wait
 from farmd.operations.roll_leases import NodeGone, RollLeases
 
 _MOVE_S = 10.0
@@ -147,18 +147,15 @@ class Roll:
                 self._enter_stage(node, RollStage.DRAINING)
             return not stranded() and not any(group["serves"] and group["has_relief"] for group in state["groups"])
 
-        def is_empty() -> bool:
-            """Return whether the node's clients have moved, and it has no connection left."""
-            return has_moved() and state["connections"] == 0
-
-        def left() -> str:
-            """Return the number of connections left, as the end of the waiting message."""
-            return f": {counted(state['connections'], 'connection')} left" if state["connections"] else ""
-
         drain_s = self._pace.drain_s
-        is_moved = yield from wait(has_moved, _MOVE_S, ignores=())
-        if is_moved and not (yield from wait(is_empty, drain_s, what=f"the requests on {node}", why=left, ignores=())):
-            is_moved = yield from wait(has_moved, _MOVE_S, ignores=())
+        if is_moved := (yield from wait(has_moved, _MOVE_S, ignores=())):
+            for poll in Polls(drain_s):
+                if has_moved() and state["connections"] == 0:
+                    break
+                left = f": {counted(state['connections'], 'connection')} left" if state["connections"] else ""
+                yield from poll.remind(f"the requests on {node}", left)
+            else:
+                is_moved = yield from wait(has_moved, _MOVE_S, ignores=())
         if groups := stranded():
             raise rolling.ROLL_LAST_NODE.error(node=node, groups=groups)
         if not is_moved:
@@ -215,14 +212,11 @@ class Roll:
     def _run_checks(self, node: str, within_s: float) -> Steps[list[CheckOutcome]]:
         """Run the checks on `node` until all pass or `within_s` is over, and return the last round's outcomes."""
         modules = self.leases.held[node]["modules"]
-        outcomes: list[CheckOutcome] = []
-
-        def passes() -> bool:
-            """Run the node's checks once, and return whether all have passed."""
-            outcomes[:] = self.leases.ask(node, lambda client: client.run_checks(modules=modules)).data["checks"]
-            return not _failing(outcomes)
-
-        yield from wait(passes, within_s, what=f"the checks on {node}", every_s=_CHECK_AGAIN_S, ignores=())
+        for poll in Polls(within_s, _CHECK_AGAIN_S):
+            outcomes = self.leases.ask(node, lambda client: client.run_checks(modules=modules)).data["checks"]
+            if not _failing(outcomes):
+                break
+            yield from poll.remind(f"the checks on {node}")
         return outcomes
 
     def give_back(self, node: str, share_percent: int = 0) -> Steps[None]:

@@ -21,7 +21,7 @@ from farmd.model.rolling import ROLL_LEASE_S
 from farmd.model.runtime.callers import AccessRole
 from farmd.operations import clock
 from farmd.operations.clients import Clients
-from farmd.operations.progress import INTERRUPTED, Progress, Steps, done, is_restarting, retry, uninterrupted
+from farmd.operations.progress import INTERRUPTED, Polls, Progress, Steps, done, is_restarting, retry, uninterrupted
 
 OrderT = TypeVar("OrderT")
 StateT = TypeVar("StateT")
@@ -89,12 +89,10 @@ class Run(Generic[OrderT, StateT]):
 
         A node that has left, as before its reboot, lists no members. An operation that has begun waits for its return.
         """
-        until_s = clock.now_s() + (_RESTART_S if self._keeper.state_data() else 0)
-        while not (status := retry(self.cluster.client().status, _RESTART_S, is_restarting, _AGAIN_S).data)["members"]:
-            if clock.now_s() >= until_s:
-                raise HAS_LEFT.error(me=self.record.leader)
-            clock.sleep(_AGAIN_S)
-        return status
+        for _ in Polls(_RESTART_S if self._keeper.state_data() else 0, _AGAIN_S):
+            if (status := retry(self.cluster.client().status, _RESTART_S, is_restarting, _AGAIN_S).data)["members"]:
+                return status
+        raise HAS_LEFT.error(me=self.record.leader)
 
     def members(self) -> dict[str, MemberData]:
         """Fetch the status of each of today's members, by name."""
@@ -178,15 +176,15 @@ class _RecordKeeper:
 
     def _drive(self, make_steps: Callable[[Run[Any, Any]], Steps[None]]) -> Steps[Progress]:
         """Run the generator from `make_steps` with `_relay`. Start it again while an earlier run's leases linger."""
-        until_s = clock.now_s() + (2 * ROLL_LEASE_S if self.record.run > 1 else 0)
-        while True:
+        for _ in Polls(2 * ROLL_LEASE_S if self.record.run > 1 else 0, 4 * _AGAIN_S):
             try:
                 self.reconcile()
                 return (yield from self._relay(make_steps(self._run)))
             except FarmError as error:
-                if not ROLL_BUSY.matches(error) or clock.now_s() >= until_s:
+                if not ROLL_BUSY.matches(error):
                     raise
-            clock.sleep(4 * _AGAIN_S)
+                refusal = error
+        raise refusal
 
     def _relay(self, steps: Steps[None]) -> Steps[Progress]:
         """Save and yield each of `steps`, and return the last one if it has an outcome, or else a step without text.

@@ -18,7 +18,7 @@ from farmd.model.answers import ModuleData
 from farmd.operations import clock
 from farmd.operations.clients import Clients
 from farmd.operations.module_condition import condition, start_failure
-from farmd.operations.progress import wait_until
+from farmd.operations.progress import Polls, ignoring_errors, wait_until
 
 _NOTICED_S = 5.0
 """By then a primary has noticed that its standby is ready."""
@@ -44,35 +44,32 @@ def await_arrival(here: Client, there: Client, module: str, wait_s: float) -> Mo
     first = here.module(module)
     local_status, me, peer = first.data, first.node, first.data["peer"]
     failure = on_peer = ""
-    has_left = is_back = runs_there = False
+    has_left = is_back = runs_there = is_over = False
     resyncing_s = -math.inf
-
-    def is_settled() -> bool:
-        """Fetch the module's status on both nodes, and return whether the switchover has succeeded or failed."""
-        nonlocal local_status, on_peer, failure, has_left, is_back, runs_there, resyncing_s
+    for _ in Polls(wait_s):
         try:
             peer_status = there.module(module).data
             on_peer = f"there {condition(peer_status)}"
         except FarmError as error:
             peer_status, on_peer = None, f"{peer} cannot be asked ({error.cause})"
-        local_status = here.module(module).data
-        has_left = has_left or local_status["state"] == "SECOND"
-        # The module may leave and come back while farmctl waits for the answer of a dead peer.
-        is_back = local_status["serving"] and (has_left or (peer_status is None and local_status["state"] == "ALONE"))
-        if peer_status is None:
-            return is_back
-        failure, runs_there = start_failure(peer_status), peer_status["serving"]
-        if failure:
-            # The peer tries again and again only until this replica is in sync. Then it gives the module back.
-            if (local_status["state"], local_status["readiness"]) == ("SECOND", "Transient"):
-                resyncing_s = clock.now_s()
-            stays_there = bool(peer_status.get("fails")) and clock.now_s() > resyncing_s + _NOTICED_S
-            return local_status["serving"] or stays_there or bool(start_failure(local_status))
-        return is_back or (
-            peer_status["serving"] and (local_status["state"], local_status["readiness"]) == ("SECOND", "Ready")
-        )
-
-    is_over = wait_until(is_settled, wait_s)
+        with ignoring_errors():
+            local_status = here.module(module).data
+            state, readiness, serves = local_status["state"], local_status["readiness"], local_status["serving"]
+            has_left |= state == "SECOND"
+            # The module may leave and come back while farmctl waits for the answer of a dead peer.
+            is_over = is_back = serves and (has_left or (peer_status is None and state == "ALONE"))
+            if peer_status is not None:
+                failure, runs_there = start_failure(peer_status), peer_status["serving"]
+                if failure:
+                    # The peer tries again and again only until this replica is in sync. Then it gives the module back.
+                    if (state, readiness) == ("SECOND", "Transient"):
+                        resyncing_s = clock.now_s()
+                    stays_there = bool(peer_status.get("fails")) and clock.now_s() > resyncing_s + _NOTICED_S
+                    is_over = serves or stays_there or bool(start_failure(local_status))
+                else:
+                    is_over = is_back or (runs_there and (state, readiness) == ("SECOND", "Ready"))
+        if is_over:
+            break
     if failure:
         raise SWITCHOVER_DID_NOT_START.error(
             module=module,

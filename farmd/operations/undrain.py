@@ -13,7 +13,7 @@ from farmd.model.answers import FarmStatus, Operation
 from farmd.model.cluster.nodes import SILENT, MemberState
 from farmd.operations.clients import Clients
 from farmd.operations.drain import AWAY
-from farmd.operations.progress import Progress, Steps, answered, wait, wait_until
+from farmd.operations.progress import Polls, Progress, Steps, answered, ignoring_errors, wait, wait_until
 
 SERVES_S = 90
 """How long a node that runs may need to serve. After repeated failures, the farm keeps it out for up to a minute."""
@@ -115,14 +115,8 @@ def _is_leaving(status: FarmStatus, node: str) -> bool:
 
 def _comes_back_drained(client: Client, node: str) -> bool:
     """Wait until `node` is in the farm again, and return whether it is drained there. Raises TimedOut."""
-    state = ""
-
-    def is_back() -> bool:
-        """Fetch the node's state, and return whether it is in the cluster again."""
-        nonlocal state
-        state = _member_state(client.status().data, node)
-        return bool(state) and state not in AWAY
-
-    if not wait_until(is_back, _JOIN_S):
-        raise UNDRAIN_TIMED_OUT.error(node=node, waited=duration(_JOIN_S))
-    return state in (MemberState.DRAINING, MemberState.DRAINED)
+    for _ in Polls(_JOIN_S):
+        with ignoring_errors():
+            if (state := _member_state(client.status().data, node)) and state not in AWAY:
+                return state in (MemberState.DRAINING, MemberState.DRAINED)
+    raise UNDRAIN_TIMED_OUT.error(node=node, waited=duration(_JOIN_S))

@@ -33,7 +33,7 @@ from farmd.install.layout import Kind
 from farmd.model.cluster.nodes import SILENT
 from farmd.model.operations import UpgradeOrder
 from farmd.operations.clients import Clients
-from farmd.operations.progress import UNREACHED, Progress, Steps, done, retry, wait
+from farmd.operations.progress import UNREACHED, Polls, Progress, Steps, done, ignoring_errors, retry, wait
 from farmd.operations.runner import OperationKind, Run
 
 _PIECE = 512 << 10
@@ -111,14 +111,14 @@ def _renew_mirrors(clients: Mapping[str, Client]) -> Steps[None]:
     See `farmd.daemon.admin.renewal`.
     """
     statuses: dict[str, Mapping[str, Any]] = {}
-
-    def is_over() -> bool:
-        """Fetch all nodes' statuses, and return whether no renewal of a mirror is pending."""
-        statuses.update({name: client.status().data for name, client in clients.items()})
-        return not any(status.get("renewals") for status in statuses.values())
-
     what = "the mirrors to run the new version"
-    if not (yield from wait(is_over, _RENEWAL_S, what=what, every_s=_POLL_S)):
+    for poll in Polls(_RENEWAL_S, _POLL_S):
+        with ignoring_errors():
+            statuses = {name: client.status().data for name, client in clients.items()}
+            if not any(status.get("renewals") for status in statuses.values()):
+                break
+        yield from poll.remind(what)
+    else:
         yield Progress("mirrors", f"farmd is still waiting for {what}: see `farmctl status`", kind="warning")
     for name, status in statuses.items():
         for problem in filter(MIRROR_OUTDATED.matches, status["problems"]):
@@ -191,20 +191,17 @@ def _follow(client: Client, name: str) -> Steps[str]:
 
     Raises FarmError if the upgrade fails, is undone, or stays in one state for `_STEP_S`.
     """
-    state = version = code = ""
-
-    def has_moved_on() -> bool:
-        """Fetch the node's upgrade state, and return whether it has changed since the last poll."""
-        nonlocal state, version
-        before, now = state, client.upgrade_state().data
-        state, version = str(now["state"]), now["version"]
-        return state != before
-
+    state = code = ""
     while code != _DONE:
-        if not (yield from wait(has_moved_on, _STEP_S, every_s=_POLL_S, ignores=_AWAY)):
+        for _ in Polls(_STEP_S, _POLL_S):
+            with ignoring_errors(_AWAY):
+                if (now := client.upgrade_state().data)["state"] != state:
+                    break
+        else:
             raise UPGRADE_TIMED_OUT.error(node=name, within_s=_STEP_S)
+        state = now["state"]
         code = state.partition(":")[0]
         yield Progress("install", f"{name}: {state}", name, {"state": code}, within_s=_STEP_S)
         if code in _FAILURES:
             raise NODE_UPGRADE_FAILED.error(node=name, state=state)
-    return version
+    return str(now["version"])

@@ -20,7 +20,7 @@ from farmd.model.network.rules import Protocol
 from farmd.model.network.survey import CLIENT_PORTS, MOST_SERVICES, VipService, VipSurveyData
 from farmd.operations.clients import Clients
 from farmd.operations.clock import in_thread
-from farmd.operations.progress import Progress, Steps, slow_call, wait
+from farmd.operations.progress import Polls, Progress, Steps, ignoring_errors, slow_call
 
 _WEB = ((80, Protocol.TCP), (443, Protocol.TCP))
 """Tried even without a socket: NAT may lead them to a container."""
@@ -119,19 +119,17 @@ class VipSurvey:
 
         A service that no node can probe over the wire counts as answered.
         """
-
-        def is_complete() -> Steps[bool]:
-            """Probe the services that are still missing, and return whether none is left."""
-            nonlocal missing
-            surveys = yield from self.ask(missing.answered)
-            missing -= self._merge_surveys(surveys)
-            untestable = frozenset(
-                service for service in missing.answered if self._is_untestable(VipService.parse(service), surveys)
-            )
-            missing -= VipAnswers(frozenset(), frozenset(), untestable)
-            return not missing.names
-
-        yield from wait(is_complete, _WITHIN_S, what="answers", why=lambda: f" from {some_of(missing.names)}")
+        for poll in Polls(_WITHIN_S):
+            with ignoring_errors():
+                surveys = yield from self.ask(missing.answered)
+                missing -= self._merge_surveys(surveys)
+                untestable = frozenset(
+                    service for service in missing.answered if self._is_untestable(VipService.parse(service), surveys)
+                )
+                missing -= VipAnswers(frozenset(), frozenset(), untestable)
+                if not missing.names:
+                    break
+            yield from poll.remind("answers", f" from {some_of(missing.names)}")
         return missing.names
 
     def _is_untestable(self, service: VipService, seen: Mapping[str, VipSurveyData]) -> bool:

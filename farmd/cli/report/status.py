@@ -18,7 +18,7 @@ from farmd.cli.session import Session, names_in, verb, with_json_data
 from farmd.diagnosis import diagnose
 from farmd.findings.catalogue.health import CLUSTER_UNHEALTHY
 from farmd.operations.module_condition import fault_of
-from farmd.operations.progress import Progress, Steps, wait
+from farmd.operations.progress import Polls, Progress, Steps
 
 if TYPE_CHECKING:
     import typer
@@ -172,24 +172,19 @@ def _wait_until_healthy(session: Session, wait_s: float) -> Steps[StatusText]:
 
     Yields progress meanwhile. Raises the error of the last request if that failed.
     """
-    last: StatusText | FarmError | None = None
+    last: StatusText | FarmError
     shown = ""
-
-    def is_healthy() -> Steps[bool]:
-        """Fetch the status, yield progress if its summary has changed, and return whether the cluster is healthy."""
-        nonlocal last, shown
+    for _ in Polls(wait_s, _POLL_S):
         try:
             last = _fetch_status(session)
             text = last.diagnosis.summary
         except (DaemonUnreachable, TimedOut) as error:
             last, text = error, f"farmd does not answer yet ({error.cause})"
-        if text not in ("", shown) and wait_s:
+        if not text:
+            break
+        if text != shown and wait_s:
             yield Progress("waiting", f"waiting: {text}")
         shown = text
-        return not text
-
-    yield from wait(is_healthy, wait_s, every_s=_POLL_S, ignores=())
-    assert last is not None
     if isinstance(last, FarmError):
         raise last
     return last

@@ -25,7 +25,7 @@ from farmd.findings.catalogue import recovery
 from farmd.operations.clients import Clients
 from farmd.operations.clock import in_thread
 from farmd.operations.module_condition import start_failure
-from farmd.operations.progress import Progress, Steps, is_restarting, retry, slow_call, wait
+from farmd.operations.progress import Polls, Progress, Steps, is_restarting, retry, slow_call
 from farmd.operations.recover.commands import give_command, has_ended
 from farmd.operations.recover.consent import RecoveryConsent
 from farmd.operations.recover.plan import RecoveryChoices, RecoveryPlan, RecoveryVerb, missing_nodes, plan_recovery
@@ -161,35 +161,25 @@ class Recovery:
         The newest plan is left in `_plan`. Waits up to `within_s` for services that are down, and up to `_SETTLE_S`
         more for a steady plan. A timeout is no error.
         """
-        began_s = time.monotonic()
-        since_s = began_s
-
-        def is_settled() -> bool:
-            """Make a new plan, and return whether it is time to act on it or to stop waiting."""
-            nonlocal since_s
+        began_s = since_s = time.monotonic()
+        for poll in Polls(within_s + _SETTLE_S, _POLL_S):
             before = _outline(self._plan)
             self._refresh_plan()
-            plan = self._plan
-            now_s = time.monotonic()
+            plan, now_s = self._plan, time.monotonic()
             if _outline(plan) != before:
                 since_s = now_s
             if plan.actions and self._consent.covers(plan):
-                return True
+                return
             if plan != RecoveryPlan():
-                return now_s - since_s >= _steady_s(plan)
-            if not (awaited := self._awaited()):
-                return True
-            is_in_vain = all(map(self._needs_person, awaited))
-            return now_s - since_s >= _DOUBTFUL_S and (is_in_vain or now_s - began_s >= within_s)
-
-        yield from wait(
-            is_settled,
-            within_s + _SETTLE_S,
-            what="the cluster",
-            why=lambda: f": {self._health.summary}",
-            every_s=_POLL_S,
-            ignores=(),
-        )
+                is_settled = now_s - since_s >= _steady_s(plan)
+            elif awaited := self._awaited():
+                is_in_vain = all(map(self._needs_person, awaited))
+                is_settled = now_s - since_s >= _DOUBTFUL_S and (is_in_vain or now_s - began_s >= within_s)
+            else:
+                return
+            if is_settled:
+                return
+            yield from poll.remind("the cluster", f": {self._health.summary}")
 
     def _awaited(self) -> list[str]:
         """Return the services that are down. With `--restore`, return those that are not ready for their backup."""

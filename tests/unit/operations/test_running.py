@@ -7,8 +7,42 @@ import pytest
 
 from farmd.base.errors import DaemonUnreachable, NotFound, Refused
 from farmd.findings.catalogue.member_commands import LEAVE_CALLED_OFF
+from farmd.operations import clock
 from farmd.operations.drain import leave_for_shutdown
-from farmd.operations.progress import Progress, is_restarting, retry, run, wait
+from farmd.operations.progress import Polls, Progress, is_restarting, retry, run, wait
+
+
+@pytest.fixture
+def time(monkeypatch):
+    """A clock that moves only when an operation sleeps."""
+    time = MagicMock(now_s=0)
+    monkeypatch.setattr(clock, "now_s", lambda: time.now_s)
+    monkeypatch.setattr(clock, "sleep", lambda seconds: setattr(time, "now_s", time.now_s + seconds))
+    return time
+
+
+@pytest.mark.parametrize(("within_s", "times_s"), [(-1, [0]), (0, [0]), (4, [0, 2, 4]), (5, [0, 2, 4, 5])])
+def test_polls_begin_at_once_and_the_last_one_is_at_the_deadline(time, within_s, times_s):
+    assert [time.now_s for _ in Polls(within_s, 2)] == times_s
+
+
+def test_polls_remind_now_and_then_and_ask_for_the_reason_only_then(time):
+    why = MagicMock(return_value=": it is away")
+
+    reminders = [step for poll in Polls(30, 1) for step in poll.remind("node2", why)]
+
+    assert [step.text for step in reminders] == [f"waiting for node2 ({s} s): it is away" for s in (10, 20)]
+    assert [step.within_s for step in reminders] == [30, 20]
+    assert why.call_count == 2
+
+
+def test_a_reminder_that_is_shown_until_after_the_deadline_is_followed_by_one_more_poll(time):
+    times_s = []
+    for poll in Polls(15, 10):
+        times_s.append(time.now_s)
+        run(poll.remind("node2"), lambda _: clock.sleep(60))
+
+    assert times_s == [0, 10, 70]
 
 
 def test_a_wait_outlasts_a_restart_of_farmd_but_not_the_loss_of_its_subject():
