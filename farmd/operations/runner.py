@@ -69,27 +69,36 @@ class OperationKind(Generic[OrderT, StateT]):
 class Run(Generic[OrderT, StateT]):
     """What the steps of an operation work with: the cluster, the order, and the state, which they change and `save`."""
 
-    def __init__(self, cluster: Clients, order: OrderT, state: StateT, keeper: _RecordKeeper) -> None:
+    def __init__(
+        self, kind: OperationKind[OrderT, StateT], record: OperationRecord, cluster: Clients, store: StoreRecord
+    ) -> None:
+        self.kind = kind
+        self.record = record
+        """The operation's record, as it was last saved."""
         self.cluster = cluster
-        self.order = order
-        self.state = state
-        self._keeper = keeper
+        self.order = from_json(kind.order, record.order)
+        self.state = from_json(kind.state, record.state)
+        self._store = store
 
     @property
-    def record(self) -> OperationRecord:
-        """The operation's record, as it was last saved."""
-        return self._keeper.record
+    def has_state(self) -> bool:
+        """Whether the state differs from its defaults, so that a failure would leave something to resume."""
+        return self.state != self.kind.state()
 
-    def save(self) -> None:
-        """Store the state, also on the other nodes that answer. Raises FarmError if the operation was taken over."""
-        self._keeper.save(_RESTART_S)
+    def save(self, within_s: float = _RESTART_S, **changes: Any) -> None:
+        """Store the record with the present state and these `changes`, also on the other nodes that answer.
+
+        Waits up to `within_s` for farmd. Raises FarmError if the operation was taken over.
+        """
+        self.record = replace(self.record, state=dict(to_json(self.state)) if self.has_state else {}, **changes)
+        self.record = retry(lambda: self._store(self.record), within_s, is_restarting, _AGAIN_S)
 
     def status(self) -> FarmStatus:
         """Fetch this node's status as a member of the cluster. Raises FarmError if it has left for good.
 
         A node that has left, as before its reboot, lists no members. An operation that has begun waits for its return.
         """
-        for _ in Polls(_RESTART_S if self._keeper.state_data() else 0, _AGAIN_S):
+        for _ in Polls(_RESTART_S if self.has_state else 0, _AGAIN_S):
             if (status := retry(self.cluster.client().status, _RESTART_S, is_restarting, _AGAIN_S).data)["members"]:
                 return status
         raise HAS_LEFT.error(me=self.record.leader)
@@ -100,7 +109,17 @@ class Run(Generic[OrderT, StateT]):
 
     def reconcile(self) -> None:
         """Drop the nodes that are no longer members from the kind's `node_fields`. Each run begins with this."""
-        self._keeper.reconcile()
+        if not self.kind.node_fields or not self.has_state:
+            return
+        state, members = self.state, self.members()
+        for name in self.kind.node_fields:
+            match getattr(state, name):
+                case str(node) if node not in members:
+                    setattr(state, name, "")
+                case list(nodes):
+                    nodes[:] = [node for node in nodes if node in members]
+                case dict(by_node):
+                    setattr(state, name, {node: value for node, value in by_node.items() if node in members})
 
     def stop_if_cancelled(self) -> None:
         """Raise KeyboardInterrupt if a person has cancelled or aborted the operation."""
@@ -117,131 +136,98 @@ def conduct(
     Only the last step has an outcome, and it comes after the end is stored. A failure is such a step, not an exception.
     Throw KeyboardInterrupt in to interrupt the operation.
     """
-    keeper = _RecordKeeper(kind, record, cluster, store)
+    run = Run(kind, record, cluster, store)
     phase, failure = OperationPhase.DONE, ""
     try:
-        last = yield from keeper.carry_out()
+        last = yield from _carry_out(run)
     except FarmError as error:
         text = paragraph(error.subject, error.cause, error.next_step)
         last = Progress("error", text, values=error_data(error), outcome="error", kind="remark")
         failure = error.cause.encode(errors="replace").decode()  # The API takes no file name that is no UTF-8.
     except KeyboardInterrupt:
-        failure = "it was aborted" if keeper.record.request == "abort" else "it was cancelled"
+        failure = "it was aborted" if run.record.request == "abort" else "it was cancelled"
         last = Progress(INTERRUPTED, failure, outcome="error", kind="remark")
     if last.outcome == "error":
-        phase = OperationPhase.STOPPED if keeper.state_data() else OperationPhase.FAILED
+        phase = OperationPhase.STOPPED if run.has_state else OperationPhase.FAILED
     with suppress(FarmError), uninterrupted():  # After an error, farmd takes the end from the log.
-        keeper.save(_RESTART_S, phase=phase, failure=failure, deadline_s=clock.wall_s(), awaits_reboot=False)
+        run.save(phase=phase, failure=failure, deadline_s=clock.wall_s(), awaits_reboot=False)
     yield last
 
 
-class _RecordKeeper:
-    """Drives the generators of one kind of operation, and saves each of their steps with its deadline."""
+def _carry_out(run: Run[Any, Any]) -> Steps[Progress]:
+    """Run the steps or the undoing, as the record says, and return the last step without yielding it.
 
-    def __init__(
-        self, kind: OperationKind[Any, Any], record: OperationRecord, cluster: Clients, store: StoreRecord
-    ) -> None:
-        self.record = record
-        self._kind = kind
-        self._store = store
-        self._run = Run(cluster, from_json(kind.order, record.order), from_json(kind.state, record.state), self)
+    Raises FarmError after a failure, and KeyboardInterrupt after a cancellation or an abort.
+    """
+    record = run.record
+    if record.cut_offs and not run.kind.goes_on and record.request != "abort":
+        yield from _undo(run)
+        raise for_kind(record.kind, OPERATION_DIED).error(what=record.what, command=record.command, node=record.leader)
+    try:
+        if record.request == "abort" or (record.request and not run.kind.is_gentle):
+            raise KeyboardInterrupt
+        return (yield from _drive(run, run.kind.steps))
+    except (KeyboardInterrupt, FarmError) as error:
+        run.save()  # It brings the request, and raises if another node has the operation now.
+        if run.record.request != "abort":
+            raise
+        yield from _undo(run)
+        raise KeyboardInterrupt from error
 
-    def carry_out(self) -> Steps[Progress]:
-        """Run the steps or the undoing, as the record says, and return the last step without yielding it.
 
-        Raises FarmError after a failure, and KeyboardInterrupt after a cancellation or an abort.
-        """
-        record = self.record
-        if record.cut_offs and not self._kind.goes_on and record.request != "abort":
-            yield from self._undo()
-            raise for_kind(record.kind, OPERATION_DIED).error(
-                what=record.what, command=record.command, node=record.leader
-            )
+def _undo(run: Run[Any, Any]) -> Steps[None]:
+    """Run the kind's `undo`, if it has one, and clear the state, so that nothing is left to resume."""
+    if run.kind.undo is not None and (last := (yield from _drive(run, run.kind.undo))).text:
+        yield replace(last, outcome="", answer=None)
+    run.state = run.kind.state()
+
+
+def _drive(run: Run[Any, Any], make_steps: Callable[[Run[Any, Any]], Steps[None]]) -> Steps[Progress]:
+    """Run the generator from `make_steps` with `_relay`. Start it again while an earlier run's leases linger."""
+    for _ in Polls(2 * ROLL_LEASE_S if run.record.run > 1 else 0, 4 * _AGAIN_S):
         try:
-            if record.request == "abort" or (record.request and not self._kind.is_gentle):
-                raise KeyboardInterrupt
-            return (yield from self._drive(self._kind.steps))
+            run.reconcile()
+            return (yield from _relay(run, make_steps(run)))
+        except FarmError as error:
+            if not ROLL_BUSY.matches(error):
+                raise
+            refusal = error
+    raise refusal
+
+
+def _relay(run: Run[Any, Any], steps: Steps[None]) -> Steps[Progress]:
+    """Save and yield each of `steps`, and return the last one if it has an outcome, or else a step without text.
+
+    An interrupt is thrown into `steps`, which may have to take something back.
+    """
+    last: Progress | None = None
+    interrupt: BaseException | None = None
+    while True:
+        try:
+            progress = next(steps) if interrupt is None else steps.throw(interrupt)
+        except StopIteration:
+            return last or replace(done(""), answer=None)
+        earlier, last, interrupt = last, progress if progress.outcome else None, None
+        try:
+            if earlier is not None:  # A nested operation has ended.
+                yield replace(earlier, outcome="", kind="progress", answer=None)
+            if last is None:
+                _begin_step(run, progress)
+                yield progress
         except (KeyboardInterrupt, FarmError) as error:
-            self.save(_RESTART_S)  # It brings the request, and raises if another node has the operation now.
-            if self.record.request != "abort":
-                raise
-            yield from self._undo()
-            raise KeyboardInterrupt from error
+            interrupt = error
 
-    def _undo(self) -> Steps[None]:
-        """Run the kind's `undo`, if it has one, and clear the state, so that nothing is left to resume."""
-        if self._kind.undo is not None and (last := (yield from self._drive(self._kind.undo))).text:
-            yield replace(last, outcome="", answer=None)
-        self._run.state = self._kind.state()
 
-    def _drive(self, make_steps: Callable[[Run[Any, Any]], Steps[None]]) -> Steps[Progress]:
-        """Run the generator from `make_steps` with `_relay`. Start it again while an earlier run's leases linger."""
-        for _ in Polls(2 * ROLL_LEASE_S if self.record.run > 1 else 0, 4 * _AGAIN_S):
-            try:
-                self.reconcile()
-                return (yield from self._relay(make_steps(self._run)))
-            except FarmError as error:
-                if not ROLL_BUSY.matches(error):
-                    raise
-                refusal = error
-        raise refusal
-
-    def _relay(self, steps: Steps[None]) -> Steps[Progress]:
-        """Save and yield each of `steps`, and return the last one if it has an outcome, or else a step without text.
-
-        An interrupt is thrown into `steps`, which may have to take something back.
-        """
-        last: Progress | None = None
-        interrupt: BaseException | None = None
-        while True:
-            try:
-                progress = next(steps) if interrupt is None else steps.throw(interrupt)
-            except StopIteration:
-                return last or replace(done(""), answer=None)
-            earlier, last, interrupt = last, progress if progress.outcome else None, None
-            try:
-                if earlier is not None:  # A nested operation has ended.
-                    yield replace(earlier, outcome="", kind="progress", answer=None)
-                if last is None:
-                    self._begin_step(progress)
-                    yield progress
-            except (KeyboardInterrupt, FarmError) as error:
-                interrupt = error
-
-    def _begin_step(self, progress: Progress) -> None:
-        """Save the step that `progress` begins, with its deadline. A bounded wait only puts the deadline off."""
-        deadline_s = clock.wall_s() + (progress.within_s or STEP_S)
-        try:
-            if progress.step == "waiting":
-                if progress.within_s and deadline_s > self.record.deadline_s:
-                    self.save(0, deadline_s=deadline_s)
-            elif progress.kind == "progress" and progress.step != "output":
-                awaits_reboot = (progress.step, progress.node) == ("reboot", self.record.leader)
-                self.save(0, step=progress.step, node=progress.node, deadline_s=deadline_s, awaits_reboot=awaits_reboot)
-        except FarmError as error:  # farmd may be restarting. The next save has the step, too.
-            if OPERATION_TAKEN_OVER.matches(error):
-                raise
-
-    def state_data(self) -> dict[str, Any]:
-        """Return the operation's state as JSON data, which is empty while the state has its defaults."""
-        return {} if self._run.state == self._kind.state() else dict(to_json(self._run.state))
-
-    def save(self, within_s: float, **changes: Any) -> None:
-        """Store the record with the present state and these `changes`, waiting up to `within_s` for farmd."""
-        self.record = replace(self.record, state=self.state_data(), **changes)
-        self.record = retry(lambda: self._store(self.record), within_s, is_restarting, _AGAIN_S)
-
-    def reconcile(self) -> None:
-        """Drop the nodes that are no longer members from the fields of the state that name nodes."""
-        state = self._run.state
-        if not self._kind.node_fields or not self.state_data():
-            return
-        members = self._run.members()
-        for name in self._kind.node_fields:
-            match getattr(state, name):
-                case str(node) if node not in members:
-                    setattr(state, name, "")
-                case list(nodes):
-                    nodes[:] = [node for node in nodes if node in members]
-                case dict(by_node):
-                    setattr(state, name, {node: value for node, value in by_node.items() if node in members})
+def _begin_step(run: Run[Any, Any], progress: Progress) -> None:
+    """Save the step that `progress` begins, with its deadline. A bounded wait only puts the deadline off."""
+    deadline_s = clock.wall_s() + (progress.within_s or STEP_S)
+    try:
+        if progress.step == "waiting":
+            if progress.within_s and deadline_s > run.record.deadline_s:
+                run.save(0, deadline_s=deadline_s)
+        elif progress.kind == "progress" and progress.step != "output":
+            awaits_reboot = (progress.step, progress.node) == ("reboot", run.record.leader)
+            run.save(0, step=progress.step, node=progress.node, deadline_s=deadline_s, awaits_reboot=awaits_reboot)
+    except FarmError as error:  # farmd may be restarting. The next save has the step, too.
+        if OPERATION_TAKEN_OVER.matches(error):
+            raise
