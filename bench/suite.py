@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The benches that `make figures` runs, with options that fit them into about 90 minutes on two cores."""
+"""The benches that `make figures` runs, with options that fit them into about 105 minutes on two cores."""
 
 from __future__ import annotations
 
@@ -41,6 +41,7 @@ SUITE = (
     SuiteEntry("mirror-writes", 15, "bench.mirror.write --only writes"),
     SuiteEntry("mirror-small", 35, "bench.mirror.small --turns 10 --files 300"),
     SuiteEntry("mirror-image", 65, "bench.mirror.image --rounds 3 --files 5000"),
+    SuiteEntry("upload_folder", 900, "bench.files.uploads"),
     # These two come last: the disk stays busy after them.
     SuiteEntry("mirror-failback", 160, "bench.mirror.failback --files 50000 --big-mb 256 --rounds 3"),
     SuiteEntry("sync", 270, "bench.files.sync --files 50000 --big-mb 256", {"sshd": "openssh-server"}),

@@ -12,6 +12,7 @@ nav:
   - Start: [faq.md, start/choosing.md, start/requirements.md, start/lab.md, start/install.md, start/website.md, limits.md, figures.md]
   - Services:
       - how-to/sync-files.md
+      - how-to/uploads.md
       - how-to/deploy.md
       - how-to/proxy.md
       - how-to/application.md

@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Publishing files, beside rsync."""
+"""Publishing files and spreading uploads, beside rsync."""

@@ -42,6 +42,7 @@ from farmd.daemon.modules.rolling import RollingNode
 from farmd.daemon.modules.secrets import ApplicationSecrets
 from farmd.daemon.modules.shared_paths import SharedPaths
 from farmd.daemon.modules.stacks import ComposeStacks
+from farmd.daemon.modules.upload_agents import FormerUploadFolders
 from farmd.daemon.modules.upload_folders import UploadFolders
 from farmd.daemon.network.balancing import LoadBalancing
 from farmd.daemon.network.bgp import BgpAnnouncer, BgpMonitor
@@ -186,6 +187,7 @@ class LocalFarm:
         gate = self._modules.prerequisites.sync_gate
         daemon.add(SharedPaths(config, configs.current.ring, engine, self._eligibility, daemon, gate))
         daemon.add(UploadFolders(config, self._hash_key, engine, self._eligibility, nodes, emit))
+        daemon.add(FormerUploadFolders(config.state_dir, config.uploads if config.me.role is Role.NODE else ()))
         if registers is not None:
             daemon.add(registers)
             daemon.add(RegisterMonitor(config, keys, engine.report, emit))

@@ -48,6 +48,7 @@ from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.mirrors.orphans import OrphanedMirrors
 from farmd.daemon.mirrors.status import ServerNames
 from farmd.daemon.modules.restores import RestoreRoutes
+from farmd.daemon.modules.upload_agents import FormerUploadFolders
 from farmd.daemon.network.proxied_servers import FormerProxiedServers
 from farmd.daemon.network.setup import clear_host, purge_host, purge_or_log, set_up, set_up_unfiltered
 from farmd.daemon.network.survey import SurveyRoutes
@@ -238,6 +239,7 @@ def _make_daemon(
         daemon.add(PackageUpgrade(server.state_dir, None, daemon.emit))
         daemon.add(OrphanedMirrors(server, mirrors))
         daemon.add(FormerProxiedServers(server.state_dir, daemon.emit))
+        daemon.add(FormerUploadFolders(server.state_dir))
     return daemon
 
 

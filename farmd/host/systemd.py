@@ -484,10 +484,13 @@ async def restart(unit: str) -> None:
     await _job("restart", unit, None)
 
 
-async def begin_start(unit: str) -> None:
-    """Have systemd start `unit`, even if it has hit the start limit, and do not wait for that. Raises FarmError."""
+async def begin_start(unit: str, *, again: bool = False) -> None:
+    """Have systemd start `unit`, even if it has hit the start limit, and do not wait for that. Raises FarmError.
+
+    With `again`, a unit that runs is restarted.
+    """
     await _systemctl("reset-failed", "--", unit, checked=False)
-    await _systemctl("start", "--no-block", "--", unit)
+    await _systemctl("restart" if again else "start", "--no-block", "--", unit)
 
 
 async def begin_reload(units: Sequence[str]) -> bool:

@@ -20,7 +20,7 @@ from farmd.sync import trees
 from farmd.sync.changes import ChangeKind, is_within, parent_of
 from farmd.sync.watch import TreeWatch
 from farmd.uploads import kept
-from farmd.uploads.folder import OwnedFolder
+from farmd.uploads.folder import MANY_FILES, OwnedFolder
 from farmd.uploads.names import CONFLICT_MARK, IGNORE_FILE, KEPT_FOLDER, MARKER, OWN_PATTERNS, TEMPORARY_PREFIX
 
 _GATHER_S = 0.005
@@ -29,7 +29,7 @@ _OPEN_POLL_S, _IDLE_POLL_S = 0.05, 1.0
 _AGAIN_S = 0.25
 _BLIND_SCAN_S = 30.0
 _DELETION_QUIET_S, _DELETION_MOST_S = 1.0, 30.0
-"""Deletions wait until none has followed for a moment. By then it is plain whether the whole folder is going."""
+"""Deletions wait a moment, and a wave of them until it has ended. By then it is plain whether all is going."""
 _ABSENT_S = 2.0
 """A deployment moves the folder away for a moment, if it exchanges a directory above it."""
 _RECENT_S = 3600.0
@@ -101,8 +101,8 @@ class ChangeAnnouncer:
             self._changed.add("")
         ready = [name for name in {*self._changed, *self._open_since_s} if self._examine(name, now_s)]
         self._changed = set(ready)
-        is_quiet = now_s - self._last_deletion_s > _DELETION_QUIET_S
-        if self._deleted and (is_quiet or now_s - self._first_deletion_s > _DELETION_MOST_S):
+        is_wave = len(self._deleted) >= MANY_FILES and now_s - self._last_deletion_s < _DELETION_QUIET_S
+        if now_s - self._first_deletion_s > (_DELETION_MOST_S if is_wave else _DELETION_QUIET_S):
             self._changed |= self._deleted
             self._deleted.clear()
         if not self._changed:

@@ -112,9 +112,9 @@ class Syncthing:
         self._socket = home / "api.sock"
         self._unclean_mark = home / "running"
         self._api_key = secrets.token_hex(16)
-        # STMONITORED: without a second process that restarts the first.
         self._environment = {"PATH": os.environ.get("PATH", os.defpath), "HOME": str(home), "TZ": "UTC"}
-        self._environment |= {"STMONITORED": "yes", "STNOUPGRADE": "1", "STNODEFAULTFOLDER": "1"}
+        # No second process that restarts the first, and no race of checksum routines at each start.
+        self._environment |= {"STMONITORED": "yes", "STHASHING": "standard", "STNOUPGRADE": "1"}
         self._process: subprocess.Popen[bytes] | None = None
         self._flushed: dict[str, int] = {}
 

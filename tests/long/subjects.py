@@ -35,7 +35,7 @@ _DATABASES = (
 )
 _SHARED_PATHS = (
     "lab/deploy lab/sync servers/application* servers/caddy servers/deployments servers/sync servers/wordpress "
-    "servers/compose*"
+    "servers/compose* servers/upload*"
 )
 _CHANGES = "lab/apply lab/reload lab/rules lab/timing lab/undo lab/upgrade"
 _JOINING = "lab/nodes lab/numbers servers/cluster servers/joining servers/pair"
@@ -75,8 +75,9 @@ SUBJECTS = {
     "farmd/host": f"{_NETWORK} {_MODULES} lab/balancing servers/transient_units servers/updates",
     # Applications and their data.
     "farmd/modules": f"{_MODULES} {_DATABASES} servers/application_jobs",
-    "farmd/apps": "servers/application*",
-    "farmd/compose": "servers/compose*",
+    "farmd/apps": "servers/application* servers/upload_application",
+    "farmd/compose": "servers/compose* servers/upload_stack",
+    "farmd/uploads": "servers/upload* servers/wordpress",
     "farmd/checks": f"{_MODULES} lab/floating lab/keepalived",
     "farmd/mirror": f"{_DATABASES} mirror/* sim/mirror/* sim/joint/*",
     "farmd/_mirrorfs.pyi": "",
@@ -125,7 +126,7 @@ SUBJECTS = {
     "docs": (
         "lab/api_pages metrics/promtool servers/bgp servers/caddy servers/fronted servers/major_upgrade "
         "servers/manual servers/ready_mirrors servers/sync servers/updates servers/wordpress servers/backups "
-        "servers/total_loss servers/applications"
+        "servers/total_loss servers/applications servers/upload_wordpress"
     ),
     "examples": ("metrics/* servers/ansible servers/manual servers/monitoring servers/safekit servers/wordpress"),
     # No long test reads these.

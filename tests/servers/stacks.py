@@ -18,7 +18,7 @@ from farmd.lab.lab import Lab
 from farmd.lab.plan import VIP
 from tests.servers.database import NODES, form_farm
 
-PACKAGES = ("postgresql", "haproxy", "restic")
+PACKAGES = ("postgresql", "haproxy", "restic", "syncthing")
 FOLDER = "/srv/shop"
 PORT = 8080
 _ENTRYPOINT = """#!/bin/sh -e

@@ -18,6 +18,7 @@ from farmd.lab.site import CODE, SITE_CERTIFICATE, SITE_CONFIG, UNIT
 from tests.servers import database
 from tests.servers.database import committing_clients, sql
 from tests.servers.documents import recipe
+from tests.servers.uploading import wait_equal
 from tests.support.reference_site import failed, site_servers
 from tests.support.servers.restic import EXPORT, GUIDE, PACKAGES, REPOSITORY, let_nodes_reach_the_backup_host
 
@@ -25,16 +26,20 @@ pytestmark = pytest.mark.lab
 
 COUNT = "SELECT count(*) FROM orders"
 DATA = "/var/lib/postgresql/15/main"
+MODULE = "/etc/farmd/modules/nginx/module.toml"
+UPLOADS = "/srv/uploads"
 REBUILD = recipe("runbooks/all-nodes-lost.md", "./cluster --restore").strip().replace("./", "/srv/")
 
 
 @pytest.fixture(scope="module")
 def old():
-    with site_servers(PACKAGES) as site:
+    with site_servers((*PACKAGES, "syncthing")) as site:
         let_nodes_reach_the_backup_host(site.lab)
         site.run("node3", "systemctl disable --now postgresql")
         site.form()
         site.run("node1", f"""sed -i 's/"nginx"]/"{UNIT}", &/' /etc/farmd/modules/nginx/module.toml; farmctl apply""")
+        site.run("node1", f"install -d -o www-data {UPLOADS}")
+        site.run("node1", f"""sed -i '1i uploads = ["{UPLOADS}"]' {MODULE}; farmctl apply""")
         sql(site.lab, "CREATE TABLE t (client int, n int, PRIMARY KEY (client, n))", "10.77.0.11")
         sql(site.lab, "CREATE TABLE orders AS SELECT generate_series(1, 5000) AS n", "10.77.0.11")
         site.write("node1", {"/srv/backup.toml": recipe(GUIDE, "[backup]")})
@@ -133,6 +138,8 @@ def remains(old, tmp_path_factory):
     """Destroy the three servers. Returns a folder with the cluster's folder and the repository."""
     folder = tmp_path_factory.mktemp("remains")
     sql(old.lab, "TRUNCATE orders; INSERT INTO orders SELECT generate_series(1, 7000)")
+    old.run("node3", f"echo picture | runuser -u www-data tee {UPLOADS}/a.jpg")
+    assert "a.jpg" in wait_equal(old.lab, folder=UPLOADS)
     succeeds(old, "module backup db")
     succeeds(old, "cluster export /srv/cluster")
     shutil.copytree(old.lab.server("node3").path("/srv/cluster"), folder / "cluster")
@@ -144,7 +151,7 @@ def remains(old, tmp_path_factory):
 @pytest.fixture(scope="module")
 def new(remains):
     """Fresh servers with packages, the site's unit and access to the repository, which have only joined."""
-    with site_servers(PACKAGES) as site:
+    with site_servers((*PACKAGES, "syncthing")) as site:
         site.run_on_all(f"""systemctl disable --now {UNIT} postgresql; rm -r {CODE} {SITE_CONFIG} {SITE_CERTIFICATE}
             ln -sf ../sites-available/default /etc/nginx/sites-enabled/; systemctl restart nginx
             systemctl stop postgresql@15-main; ip route replace default via {GATEWAY}
@@ -194,6 +201,7 @@ def test_one_command_brings_the_site_back_with_every_row_and_no_client_meets_an_
     assert answers - {"no database"} == {"1\n"}
     assert sql(new.lab, COUNT) == "7000\n"
     new.wait_healthy()
+    assert list(wait_equal(new.lab, folder=UPLOADS)) == ["a.jpg"]
     with new.crowd() as crowd:
         views = crowd.next_views(200)
     assert (failed(views), {view.node for view in views} >= set(new.nodes)) == ([], True)

@@ -16,12 +16,13 @@ from itertools import cycle
 import pytest
 
 from farmd.base.errors import FarmError
+from farmd.lab.crowd import CROWD_ADDRESSES, add_addresses
 from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
 from farmd.model.cluster.nodes import Power
 from tests.acceptance.visitors import AS_INSTALLED
 from tests.servers.bytecode import install_on_all
-from tests.servers.database import NODES, PAIR
+from tests.servers.database import NODES
 from tests.servers.documents import ROOT, blocks, recipe
 from tests.servers.installing import must
 from tests.servers.terminal import HERE, follow, in_lab, type_in
@@ -29,7 +30,7 @@ from tests.servers.terminal import HERE, follow, in_lab, type_in
 pytestmark = pytest.mark.lab
 
 GUIDE = "how-to/wordpress.md"
-PACKAGES = ("php-fpm", "mariadb-server", "wordpress", "wordpress-theme-twentytwentyone", "git", "rsync")
+PACKAGES = ("php-fpm", "mariadb-server", "wordpress", "wordpress-theme-twentytwentyone", "git", "rsync", "syncthing")
 SITE = "http://www.example.com"
 SHOP = "http://shop.example.com"
 MODULE = "/etc/farmd/modules/nginx/module.toml"
@@ -66,11 +67,10 @@ def curl(lab, *words, node=""):
     return done.stderr + done.stdout
 
 
-def prepare(lab, package):
-    must(lab, "node3", "systemctl disable --now mariadb nginx")
-    for node in PAIR:
+def prepare(lab, package, example=ROOT / "examples/wordpress"):
+    must(lab, "node3", "systemctl disable --now mariadb")
+    for node in NODES:
         must(lab, node, f"{AS_INSTALLED}mkdir -p {HERE}/db; cd /usr/share/wordpress; {plugin(0)}")
-        example = ROOT / "examples/wordpress"
         for file in (one for one in example.rglob("*") if one.is_file()):
             (lab.server(node).path(HERE) / file.relative_to(example)).write_text(in_lab(file.read_text()))
     install_on_all(lab, package)
@@ -90,7 +90,9 @@ def upload(lab, name, node):
     headers = (f"X-WP-Nonce: {nonce}", f"Content-Disposition: attachment; filename={name}", "Content-Type: text/plain")
     answer = curl(lab, f"{SITE}/?rest_route=/wp/v2/media", "-d", name, *(f"-H{one}" for one in headers), node=node)
     assert "source_url" in answer, answer
-    return json.loads(answer)["source_url"]
+    url = json.loads(answer)["source_url"]
+    assert curl(lab, url, node=node) == name
+    return url
 
 
 def assert_kept(lab, urls, nodes):
@@ -106,11 +108,11 @@ def lab(module_servers, package):
     lab = module_servers(len(NODES), clients=1, packages=PACKAGES)
     prepare(lab, package)
     steps = blocks(ROOT / "docs" / GUIDE, "sh")
-    follow(lab, steps[:6], "node1 node2", "node1", "node2", "node3", "node1", "node1")
+    follow(lab, steps[:5], " ".join(NODES), "node1", "node2 node3", "node1", "node1")
     install_wordpress(lab)
-    must(lab, "node1", f"sed -i s/client-ip/client-ip-port/ {MODULE}")  # The clients have one address.
-    type_in(lab, "node1", steps[6])
-    for node in PAIR:
+    add_addresses(lab.plan)
+    type_in(lab, "node1", steps[5])
+    for node in NODES:
         type_in(lab, node, recipe(GUIDE, "make-release /srv") + "sync --file-system /")
     return lab
 
@@ -118,7 +120,7 @@ def lab(module_servers, package):
 @pytest.fixture(autouse=True)
 def logs(lab):
     yield
-    for node in PAIR:
+    for node in NODES:
         with suppress(FarmError):  # pytest shows this after a failure.
             look = "tail /var/log/nginx/error.log; journalctl -n 80 -u farmd -u farm-sync"
             print(node, lab.server(node).run(["sh", "-c", look]).stdout)
@@ -126,14 +128,14 @@ def logs(lab):
 
 @contextmanager
 def under_load(lab):
-    """Three kept connections ask for pages. Each request must get a whole one, and in the end both nodes serve.
+    """Kept connections ask for pages. Each request must get a whole one, and in the end all nodes serve.
 
     As browsers do, curl repeats a request that crosses the end of an idle connection. The servers' logs show that it
     has repeated none that a node had begun.
     """
     run = secrets.token_hex(4)
-    logs = [lab.plan.directory / f"{run}-{number}" for number in range(3)]
-    options = ["-sN", "-m", "10", "--rate", "5/s", "--connect-to", f"::{VIP}:", "-w", _OUTCOME]
+    logs = [lab.plan.directory / f"{run}-{number}" for number in range(8)]
+    options = ["-sN", "-m", "10", "--rate", "2/s", "--connect-to", f"::{VIP}:", "-w", _OUTCOME]
 
     def outcomes():
         found = Counter()
@@ -143,19 +145,26 @@ def under_load(lab):
                 found[outcome.strip(), "</html>" in page] += 1
         return found
 
-    whole_pages = {(f"0 200 {node}", True) for node in PAIR}
+    whole_pages = {(f"0 200 {node}", True) for node in NODES}
     with ExitStack() as stack:
-        for log in logs:
-            argv = lab.command("client1", ["curl", *options, f"{SITE}/?visit={log.name}-[1-99999]"])
+        for log, address in zip(logs, CROWD_ADDRESSES, strict=False):
+            pages = f"{SITE}/?visit={log.name}-[1-99999]"
+            argv = lab.command("client1", ["curl", *options, "--interface", str(address), pages])
             client = stack.enter_context(subprocess.Popen(argv, stdout=stack.enter_context(log.open("w"))))
             stack.callback(client.terminate)
         yield
-        Farm(lab).wait("both nodes make pages", lambda: all(f"Node: {node}" in curl(lab, "-I", SITE) for node in PAIR))
+        addresses, answering = cycle(CROWD_ADDRESSES), set()
+
+        def do_all_serve():
+            answering.update(re.findall(r"Node: (\w+)", curl(lab, "--interface", str(next(addresses)), "-I", SITE)))
+            return answering == set(NODES)
+
+        Farm(lab).wait("all nodes make pages", do_all_serve, seconds=60)
     print(seen := outcomes())
     assert seen
     assert set(seen) <= whole_pages
     begun = Counter()
-    for node in PAIR:
+    for node in NODES:
         begun.update(must(lab, node, f"grep -aho '{run}-[0-9-]*' /var/log/nginx/*access.log || :").split())
     assert set(begun.values()) == {1}
 
@@ -169,13 +178,13 @@ def deploy(lab, node, release, fault="true"):
 
 
 def releases(lab):
-    return {int(re.search(r"Release: (\d+)", curl(lab, "-I", SITE, node=node))[1]) for node in PAIR}
+    return {int(re.search(r"Release: (\d+)", curl(lab, "-I", SITE, node=node))[1]) for node in NODES}
 
 
 def deploy_each(lab, numbers):
     """Deploy from each node in turn. One release in four is broken."""
     faults = cycle(_FAULTS)
-    for number, node in zip(numbers, cycle(PAIR)):
+    for number, node in zip(numbers, cycle(NODES)):
         if number % 4 == 3:
             done = deploy(lab, node, number, next(faults))
             assert (bool(done.returncode), "www.example.com/" in done.stderr) == (True, True)
@@ -186,7 +195,7 @@ def deploy_each(lab, numbers):
 
 
 def wait_healthy(lab):
-    for node in PAIR:
+    for node in NODES:
         must(lab, node, "farmctl status --wait 150")
 
 
@@ -197,7 +206,9 @@ def wait_database(lab, node):
 
 def test_deployments_fail_no_request_and_a_power_cut_loses_no_upload_and_no_login(lab, request):
     count = 20 if request.config.getoption("--rotate") is None else 4
-    urls = [upload(lab, "before.txt", "node2")]
+    urls = [upload(lab, f"from-{node}.txt", node) for node in NODES]
+    assert_kept(lab, urls, NODES)
+    assert "404" in curl(lab, f"{SITE}/wp-content/uploads/.stignore")
     switched = lab.server("node2").path(f"/var/www/wordpress/{PLUGIN}")
 
     with ThreadPoolExecutor() as pool:
@@ -210,17 +221,16 @@ def test_deployments_fail_no_request_and_a_power_cut_loses_no_upload_and_no_logi
         wait_database(lab, "node2")
         with under_load(lab):
             is_deployed = last.result().returncode == 0
-            must(lab, "node2", f"curl -s --retry 30 --retry-delay 1 --retry-connrefused http://{VIP}:8080/license.txt")
             urls.append(upload(lab, "alone.txt", "node2"))
-            assert_kept(lab, urls, ["node2"])
+            assert_kept(lab, urls, ["node2", "node3"])
             lab.power("node1", Power.ON)
             wait_healthy(lab)
 
     assert releases(lab) == {count if is_deployed else count - 2}
-    assert_kept(lab, urls, PAIR)
+    assert_kept(lab, urls, NODES)
     must(lab, "node2", "farmctl switchover db")
     wait_healthy(lab)
-    assert_kept(lab, urls, PAIR)
+    assert_kept(lab, urls, NODES)
 
 
 @pytest.fixture(scope="module")
@@ -249,7 +259,7 @@ def test_after_a_publication_php_follows_a_moved_link_and_has_no_old_file(lab):
             lab, "node1", f"cd /var/www/shop; mkdir {release}; {files}; {age}; ln -sfn {release} current; farmctl sync"
         )
 
-        assert {curl(lab, f"{SHOP}/current/", node=node) for node in PAIR * 4} == {release * 2}
+        assert {curl(lab, f"{SHOP}/current/", node=node) for node in NODES * 4} == {release * 2}
 
 
 @pytest.mark.usefixtures("shop")

@@ -61,7 +61,8 @@ def folder_status(lab: Lab, node: str) -> UploadFolderData:
 
 def listing(lab: Lab, node: str, folder: str = FOLDER) -> dict[str, str]:
     """Return the checksum of each upload on `node`, by name."""
-    find = f"cd {folder}; find . -type f ! -name '.st*' ! -name '.syncthing.*' -exec md5sum {{}} + 2>/dev/null"
+    uploads = "-name .farm-kept -prune -o -type f ! -name .stignore ! -name '.syncthing.*'"
+    find = f"cd {folder} && find . {uploads} -exec md5sum {{}} +"
     lines = lab.server(node).run(["sh", "-c", find]).stdout.splitlines()
     return {line[36:]: line[:32] for line in lines}
 

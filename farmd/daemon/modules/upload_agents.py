@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Keeps the unit of one upload folder running with the right peers, and reads its status."""
+"""Keeps the unit of one upload folder running with the right peers, and ends those of former folders."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import json
 import os
 import sys
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -22,6 +22,7 @@ from farmd.base.files.durable import replace_file
 from farmd.base.net.codec import from_json
 from farmd.config.farm.values import FarmConfig
 from farmd.config.upload_folders import STACK_UPLOADS, UploadFolder, application_uploads
+from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.findings.catalogue.upload_folders import KEPT_UPLOADS_UNREAD
 from farmd.host import systemd
 from farmd.host.net import sockets
@@ -37,9 +38,13 @@ from farmd.uploads.records import (
     unit_of,
 )
 
+_SETTINGS_FOLDER = "uploads"
+"""Has a settings file for each agent. The unit names that path, too."""
 _SILENT_S = 20.0
 """An agent that writes no status for this long has failed. It looks at all files when it starts."""
-_START_AGAIN_S = 5.0
+_FRESH_S = 5.0
+_START_AGAIN_S = 15.0
+"""Syncthing may need 10 s to end."""
 _PROGRAM_S = 80.0
 
 
@@ -50,7 +55,7 @@ class AgentKeeper:
         """Load the peers' device IDs that an earlier farmd has learned. `cluster_id` tells clusters apart."""
         self.folder = folder
         self._config = config
-        self._file = settings_folder(config) / f"{folder.ident}.json"
+        self._file = config.state_dir / _SETTINGS_FOLDER / f"{folder.ident}.json"
         self._unit = unit_of(folder.ident)
         self._status: AgentStatus | None = None
         self._heard_s = boot_ns() / 1e9
@@ -83,7 +88,7 @@ class AgentKeeper:
         now_s = boot_ns() / 1e9
         if now_s - self._heard_s > _SILENT_S:
             return AgentStatus("", now_s, AgentState.FAILED, self._failure or "its unit does not run")
-        return self._status if self._status and now_s - self._status.at_s < _START_AGAIN_S else None
+        return self._status if self._status and now_s - self._status.at_s < _FRESH_S else None
 
     def learn(self, peers: Mapping[str, PeerReport | None]) -> None:
         """Take the device IDs of the `peers`, and their folder's owner if this node has no folder."""
@@ -103,12 +108,9 @@ class AgentKeeper:
     async def keep_running(self) -> None:
         """Start the unit if it does not run, and restart it if it has other settings."""
         now_s, status = boot_ns() / 1e9, self._status
-        is_alive = status is not None and now_s - status.at_s < _START_AGAIN_S
-        is_outdated = self._stored != self._settings or (
-            is_alive and status and status.settings != self._settings.digest
-        )
-        is_paused = self._stored == self._settings and now_s - self._started_s < _START_AGAIN_S
-        if is_paused or (is_alive and not is_outdated):
+        running = status.settings if status and now_s - status.at_s < _FRESH_S else ""
+        is_changed = self._stored != self._settings
+        if not is_changed and (running == self._settings.digest or now_s - self._started_s < _START_AGAIN_S):
             return
         try:
             if not systemd.present():
@@ -116,7 +118,7 @@ class AgentKeeper:
             await asyncio.to_thread(self._store_settings)
             nodes = " ".join(str(address) for node in self._config.nodes for address in node.addresses)
             await systemd.override(self._unit, {"IPAddressAllow": nodes})
-            await (systemd.restart if is_outdated else systemd.begin_start)(self._unit)
+            await systemd.begin_start(self._unit, again=is_changed or bool(running))
             self._failure = ""
         except FarmError as error:
             self._failure = error.cause
@@ -152,18 +154,26 @@ class AgentKeeper:
         return json.loads(end.output)
 
 
-def settings_folder(config: FarmConfig) -> Path:
-    """Return the folder with a settings file for each agent. The unit names that path, too."""
-    return config.state_dir / "uploads"
+class FormerUploadFolders(Controller):
+    """Ends the agents of folders that are no upload folders any more, also on a server that is in no cluster now."""
 
+    name = "former upload folders"
+    tolerates = (FarmError, OSError)
 
-async def remove_agent(settings_file: Path) -> None:
-    """Stop the agent with this `settings_file` for good, and remove Syncthing's files. Raises FarmError and OSError."""
-    unit = unit_of(settings_file.stem)
-    await systemd.stop_and_forget(unit, _PROGRAM_S)
-    await systemd.end_override(unit)
-    await systemd.run_unconfined(_argv("forget", settings_file), "farmd ends an upload folder")
-    await asyncio.to_thread(settings_file.unlink)
+    def __init__(self, state_dir: Path, present: Collection[UploadFolder] = ()) -> None:
+        super().__init__()
+        self._folder = state_dir / _SETTINGS_FOLDER
+        self._present = {folder.ident for folder in present}
+
+    async def step(self) -> StepResult:
+        """Stop each former agent for good, and remove Syncthing's files. Then rests."""
+        for file in await asyncio.to_thread(lambda: list(self._folder.glob("*.json"))):
+            if file.stem not in self._present:
+                await systemd.stop_and_forget(unit_of(file.stem), _PROGRAM_S)
+                await systemd.end_override(unit_of(file.stem))
+                await systemd.run_unconfined(_argv("forget", file), "farmd ends an upload folder")
+                await asyncio.to_thread(file.unlink)
+        return StepResult()
 
 
 def _argv(command: str, *files: Path) -> list[str]:

@@ -15,9 +15,9 @@ from farmd.base.errors import FarmError
 from farmd.base.net.codec import from_json, to_json
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.modules.upload_agents import AgentKeeper, remove_agent, settings_folder
+from farmd.daemon.modules.upload_agents import AgentKeeper
 from farmd.daemon.policy.eligibility import MET, unknown, unmet
-from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
+from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
@@ -36,6 +36,8 @@ _CONDITION = "uploads"
 _REPORTS = "/v1/upload-folders/reports"
 _ASK_S = 2.0
 _CATCHING_UP_S = 0.5
+_BRIEF_S = 5.0
+"""After a partition this short, TCP goes on sooner than Syncthing would connect again."""
 _ENGINE_S = 0.02
 """Pause between two polls for an engine that is starting. It must hear of the gate before the others let it in."""
 
@@ -53,12 +55,11 @@ class UndeleteBody:
 
 
 class UploadFolders(Controller):
-    """Looks after all upload folders. A node without any has this controller too, to end those that it had."""
+    """Looks after all upload folders. Without any, it only answers the API."""
 
     name = "uploads"
     every_s = 2.0
     wakes_on = (EventType.VIEW_STARTED, EventType.LEASE_LOST, EventType.LEASE_REGAINED, EventType.ENGINE_STARTED)
-    tolerates = (FarmError, OSError)
 
     def __init__(
         self,
@@ -83,6 +84,7 @@ class UploadFolders(Controller):
         modules = {folder.module for folder in folders}
         self._groups = {group.name: group.index for group in config.groups if group.name in modules}
         self._has_begun = self._was_away = False
+        self._lease_lost_s: float | None = None
         for group in self._groups.values():
             eligibility.report(group, _CONDITION, unknown("farmd has not looked at the upload folders yet"))
             eligibility.tolerate(group, _CONDITION, True)
@@ -90,18 +92,18 @@ class UploadFolders(Controller):
     def on_event(self, kind: str, data: Mapping[str, Any]) -> None:
         """Close all gates as soon as the lease is lost: it may be back before the next step."""
         if kind == EventType.LEASE_LOST:
+            self._lease_lost_s = _now_s()
             self._note_absence()
         super().on_event(kind, data)
 
     async def step(self) -> StepResult:
         """Ask the view's other nodes how far they are, keep the agents running, and open or close the gates."""
         if not self._agents:
-            await self._remove_former_agents()
             return StepResult(again_s=UNTIL_WOKEN)
         try:
             report = await self._engine.report()
         except FarmError:
-            return StepResult(self._open_findings.shown, self._step_data, again_s=_ENGINE_S)
+            return StepResult(self._open_findings.shown, again_s=_ENGINE_S)
         peer_ids = self._peers_in_view(report)
         if peer_ids is None:
             self._note_absence()
@@ -110,14 +112,11 @@ class UploadFolders(Controller):
         if not self._has_begun:
             self._has_begun = True
             self._report_conditions()
-            await self._remove_former_agents()
-        has_returned = self._was_away and peer_ids is not None
-        self._was_away = self._was_away and not has_returned
+        if peer_ids is not None:
+            await self._end_absence()
         reports = await self._ask_peers(peer_ids or [])
         findings: list[Finding] = []
         for path, agent in self._agents.items():
-            if has_returned:
-                await asyncio.to_thread(agent.reset_connections)
             peers = {node: node_reports.get(path) for node, node_reports in reports.items()}
             own = agent.read_status()
             if not self._was_away:
@@ -127,10 +126,13 @@ class UploadFolders(Controller):
             agent.learn(peers)
         behind = self._report_conditions()
         await asyncio.gather(*(agent.keep_running() for agent in self._agents.values()))
-        data = [self._data(path) for path in self._agents]
-        is_settled = all(folder["state"] in ("current", "halted") for folder in data)
+        is_settled = all(self._data(path)["state"] in ("current", "halted") for path in self._agents)
         findings += [] if self._was_away else behind
-        return StepResult(findings, data, again_s=None if is_settled else _CATCHING_UP_S)
+        return StepResult(findings, again_s=None if is_settled else _CATCHING_UP_S)
+
+    async def show(self) -> ControllerStatus:
+        """Return each folder's present state, and the findings of the last step."""
+        return ControllerStatus([self._data(path) for path in self._agents], self._open_findings.shown)
 
     def _peers_in_view(self, report: EngineReport) -> list[NodeId] | None:
         """Return the other nodes of the view in `report`; None unless this node is in it, and has its lease."""
@@ -145,6 +147,12 @@ class UploadFolders(Controller):
         for gate in self._gates.values():
             gate.close(_now_s())
         self._report_conditions()
+
+    async def _end_absence(self) -> None:
+        """Let the gates open again. After a long loss of the lease, have each Syncthing connect anew."""
+        lost_s, self._lease_lost_s, self._was_away = self._lease_lost_s, None, False
+        for agent in self._agents.values() if lost_s and _now_s() - lost_s > _BRIEF_S else ():
+            await asyncio.to_thread(agent.reset_connections)
 
     def _resume(self, report: EngineReport) -> None:
         """Open the gates of the modules whose clients this node has, so that a restart of farmd moves none."""
@@ -175,13 +183,6 @@ class UploadFolders(Controller):
                 with suppress(ValueError, TypeError, KeyError):
                     reports[node] = from_json(dict[str, PeerReport], answer.data["folders"])
         return reports
-
-    async def _remove_former_agents(self) -> None:
-        """End the agents of the folders that the configuration no longer names. Raises FarmError and OSError."""
-        present = {agent.folder.ident for agent in self._agents.values()}
-        for file in await asyncio.to_thread(lambda: list(settings_folder(self._config).glob("*.json"))):
-            if file.stem not in present:
-                await remove_agent(file)
 
     def _data(self, path: str) -> UploadFolderData:
         """Return the status of the upload folder `path` on this node."""

@@ -4,7 +4,7 @@
 from farmd.base.errors import BadRequest, NotFound
 from farmd.findings.finding import error, refusal, warning
 
-_PAGE = "uploads"
+_PAGE = "upload-folders"
 _NO_CLIENTS = "so it gets no clients that another node can serve"
 
 UPLOADS_BEHIND = error(

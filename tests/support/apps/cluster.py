@@ -19,7 +19,7 @@ from tests.support.apps.projects import CHAT, DOMAIN, GUIDE, SHOP, TIMER_S, make
 from tests.support.authority import authority
 
 PACKAGES = (
-    *("certbot", "git", "haproxy", "postgresql", "nodejs", "npm"),
+    *("certbot", "git", "haproxy", "postgresql", "nodejs", "npm", "syncthing"),
     *("gunicorn", "python3-django", "python3-psycopg2", "python3-venv"),
 )
 PASSWORD = "p4ss 'w0rd' $HOME #x"

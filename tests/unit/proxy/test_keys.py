@@ -53,6 +53,7 @@ DECISIONS = {
     Effect.BY_PROXY: (
         "access_log",  # The proxy sees the status of each request itself.
         "site: hosts port static static_port",
+        "uploads",
         "rule: port protocol affinity vip",
         "check: tcp http host status speaks certificate",
         "client_limits: connections connections_per_second exempt dry_run",

@@ -1,0 +1,171 @@
+# SPDX-License-Identifier: Apache-2.0
+"""An upload folder on a real disk: when its index may be kept, and what Syncthing is told."""
+
+import os
+import shutil
+import signal
+import sqlite3
+import time
+from contextlib import closing
+from dataclasses import replace
+
+import pytest
+
+from farmd.uploads import announcer as announcing
+from farmd.uploads.announcer import ChangeAnnouncer, FolderReplaced, ignore_text
+from farmd.uploads.folder import MANY_FILES, forget, prepare
+from farmd.uploads.records import AgentSettings, AgentState, FolderOwner, Halted
+
+
+@pytest.fixture
+def media(tmp_path):
+    (tmp_path / "media").mkdir()
+    (tmp_path / "media/a.jpg").write_text("a")
+    return tmp_path / "media"
+
+
+@pytest.fixture
+def settings(tmp_path, media):
+    return AgentSettings(str(media), str(tmp_path / "homes/media"), "", "share", "192.0.2.1", 4900)
+
+
+@pytest.fixture
+def folder(settings):
+    folder = prepare(settings)
+    (folder.syncthing_home / "index").touch()
+    folder.note_file_count(MANY_FILES)
+    return folder
+
+
+def replace_by_copy(media):
+    shutil.copytree(media.rename(media.with_name("former")), media)
+
+
+@pytest.mark.parametrize(
+    "mistake",
+    [
+        shutil.rmtree,
+        replace_by_copy,
+        lambda media: (media / "a.jpg").unlink(),
+        lambda media: (media / ".stfolder").rmdir(),
+    ],
+)
+def test_any_other_folder_begins_without_the_index(settings, media, folder, mistake):
+    assert (prepare(settings).syncthing_home / "index").exists()
+    mistake(media)
+    assert not (prepare(settings).syncthing_home / "index").exists()
+    assert (media / ".stfolder").is_dir()
+
+
+def test_another_cluster_does_not_get_the_index(settings, folder):
+    assert not (prepare(replace(settings, share="other")).syncthing_home / "index").exists()
+
+
+def test_a_missing_folder_is_made_only_for_a_known_owner(settings, media):
+    shutil.rmtree(media)
+    for owner in (None, FolderOwner("no-such-user", "0", 0o750)):
+        with pytest.raises(Halted) as halt:
+            prepare(replace(settings, make_as=owner))
+        assert (halt.value.state, media.exists()) == (AgentState.MISSING, False)
+    prepare(replace(settings, make_as=FolderOwner(str(os.getuid()), str(os.getgid()), 0o750)))
+    assert media.stat().st_mode & 0o777 == 0o750
+
+
+def make_database(path):
+    with closing(sqlite3.connect(path)) as database:
+        database.execute("CREATE TABLE t (n)")
+
+
+def test_a_database_is_refused_at_first_but_no_visitor_halts_the_folder_with_one(settings, media):
+    (media / "Thumbs.db").write_text("no database")
+    make_database(media / "site.sqlite3")
+    with pytest.raises(Halted) as halt:
+        prepare(settings)
+    assert (halt.value.state, halt.value.cause) == (AgentState.DATABASE, str(media / "site.sqlite3"))
+    (media / "site.sqlite3").unlink()
+    prepare(settings)
+    make_database(media / "uploaded.db")
+    assert prepare(settings).is_same()
+
+
+def test_forgetting_leaves_the_uploads_and_the_kept_files(settings, media, folder):
+    forget(settings)
+    assert (os.listdir(media), folder.syncthing_home.exists()) == (["a.jpg"], False)
+    assert os.path.isdir(folder.record.kept_in)
+
+
+class Scans:
+    """An announcer, and the names that it has had scanned."""
+
+    def __init__(self, folder):
+        self.names, self.failure = [], None
+        self.announcer = ChangeAnnouncer(folder, self._scan)
+        self.during(0)
+
+    def _scan(self, names):
+        if self.failure:
+            raise self.failure
+        self.names += names
+
+    def during(self, seconds):
+        self.names, until_s = [], time.monotonic() + seconds
+        self.announcer.step()
+        while time.monotonic() < until_s:
+            self.announcer.step()
+        return sorted(set(self.names))
+
+
+@pytest.fixture
+def scans(folder, monkeypatch):
+    monkeypatch.chdir(folder.record.kept_in)
+    for name in ("_IDLE_POLL_S", "_AGAIN_S", "_DELETION_QUIET_S", "_ABSENT_S"):
+        monkeypatch.setattr(announcing, name, 0.05)
+    former = signal.signal(signal.SIGIO, signal.SIG_IGN)
+    yield Scans(folder)
+    signal.signal(signal.SIGIO, former)
+
+
+def test_a_file_is_announced_when_it_is_closed_and_ignored_until_then(scans, media):
+    (media / "new/deep").mkdir(parents=True)
+    with (media / "new/deep/slow").open("w"):
+        assert scans.during(0.1) == ["new"]
+        assert "/new/deep/slow\n" in (media / ".stignore").read_text()
+    assert scans.during(0.1) == ["new/deep/slow"]
+    assert "slow" not in (media / ".stignore").read_text()
+
+
+def test_a_failed_scan_is_repeated(scans, media):
+    scans.failure = OSError("Syncthing is starting")
+    (media / "b.jpg").touch()
+    assert scans.during(0.1) == []
+    scans.failure = None
+    assert scans.during(0) == ["b.jpg"]
+
+
+def test_a_deletion_is_announced_but_not_that_of_all_files(scans, media):
+    (media / "b.jpg").touch()
+    scans.during(0)
+    (media / "a.jpg").unlink()
+    assert scans.during(0.3) == ["a.jpg"]
+    (media / "b.jpg").unlink()
+    with pytest.raises(FolderReplaced):
+        scans.during(5)
+    assert scans.names == []
+
+
+def test_nothing_is_announced_of_a_replaced_folder(scans, media):
+    replace_by_copy(media)
+    with pytest.raises(FolderReplaced):
+        scans.during(5)
+    assert scans.names == []
+
+
+def test_the_loser_of_a_conflict_leaves_the_folder(scans, media, folder):
+    name = "a.sync-conflict-20270101-120000-ABCDEFG.jpg"
+    (media / name).write_text("loser")
+    assert (scans.during(0), (media / name).exists()) == ([], False)
+    assert os.listdir(f"{folder.record.kept_in}/conflicts") == [name]
+
+
+def test_no_name_of_a_visitor_becomes_a_directive():
+    assert ignore_text(["a\n#include [x]{*}\\ "]).splitlines()[-1] == "/a??include??x??????"

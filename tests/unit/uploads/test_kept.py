@@ -1,0 +1,68 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The versions that Syncthing has set aside: their names, their end, and their way back."""
+
+from pathlib import Path
+
+import pytest
+
+from farmd.model.upload_folders import KEPT_DAYS
+from farmd.operations.undelete import oldest_versions
+from farmd.uploads import kept
+
+NOON_S = 1798804800
+NOON, ONE = "20270101-120000", "20270101-130000"
+
+
+@pytest.fixture
+def media(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "media").mkdir()
+    return tmp_path / "media"
+
+
+def keep(name):
+    (path := Path("kept", name)).parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(name)
+
+
+@pytest.mark.parametrize(
+    ("name", "version"),
+    [
+        ("a/b.tar.gz", f"a/b.tar~{NOON}.gz"),
+        ("a.d/plain", f"a.d/plain~{NOON}"),
+        (".htaccess", f"~{NOON}.htaccess"),
+        (f"x~{ONE}.jpg", f"x~{ONE}~{NOON}.jpg"),
+    ],
+)
+def test_a_version_comes_back_under_its_name(media, name, version):
+    keep(version)
+    assert kept.list_kept(media, NOON_S, "", "")["files"] == [{"name": name, "kept_at": NOON_S, "is_missing": True}]
+    assert kept.bring_back(media, {name: NOON_S}) == {"restored": 1, "failures": []}
+    assert (media / name).read_text() == version
+
+
+def test_only_the_oldest_version_of_the_time_and_the_place_is_listed(media):
+    for version in (f"a/b~{NOON}", f"a/b~{ONE}", f"ab/c~{ONE}"):
+        keep(version)
+    times = [
+        [file["kept_at"] for file in kept.list_kept(media, since_s, "a", "")["files"]] for since_s in (0, NOON_S + 1)
+    ]
+    assert times == [[NOON_S], [NOON_S + 3600]]
+
+
+def test_a_name_outside_the_folder_or_without_a_version_changes_nothing(media):
+    keep(f"../escape~{NOON}")
+    outcome = kept.bring_back(media, {"../escape": NOON_S, "/etc/x": NOON_S, "new/none": NOON_S})
+    assert (outcome["restored"], len(outcome["failures"]), list(media.iterdir())) == (0, 3, [])
+
+
+def test_a_version_ends_by_when_it_was_set_aside(media):
+    keep(f"old/a~{NOON}")
+    keep(f"b~{ONE}")
+    kept.delete_expired(NOON_S + KEPT_DAYS * 86400 + 1)
+    assert [path.name for path in Path("kept").iterdir()] == [f"b~{ONE}"]
+
+
+def test_the_node_with_the_oldest_version_restores_it():
+    first, second = ({"name": "a", "kept_at": at_s, "is_missing": False} for at_s in (1, 2))
+    assert oldest_versions({"node1": [second], "node2": [first], "node3": []}) == [("node2", first)]
