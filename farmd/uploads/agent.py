@@ -30,6 +30,7 @@ from farmd.uploads.progress import SHOWN_NAMES, SyncProgress
 from farmd.uploads.records import AgentSettings, AgentState, AgentStatus, Halted
 
 _STATUS_S, _STARTING_STATUS_S = 1.0, 0.2
+_FAILED_S = 15.0
 _EXPIRY_S = 3600.0
 
 
@@ -58,6 +59,11 @@ class UploadAgent:
             program.start(folder.path)
             threading.Thread(target=self._keep_reporting, args=(folder, program, announcer), daemon=True).start()
             threading.Thread(target=_keep_expiring, daemon=True).start()
+            while not (program.has_ended or program.is_ready) and folder.is_same():
+                try:
+                    program.connect_after_scan()
+                except OSError:  # It does not listen yet.
+                    time.sleep(_STARTING_STATUS_S)
             while not program.has_ended:
                 announcer.step()
             return "Syncthing has ended"
@@ -84,6 +90,7 @@ class UploadAgent:
     def _keep_reporting(self, folder: OwnedFolder, program: syncthing.Syncthing, announcer: ChangeAnnouncer) -> None:
         """Write the status each second, and make Syncthing's index durable."""
         progress = SyncProgress(self._settings, program)
+        worked_s = time.monotonic()
         while True:
             status = replace(self._status, at_s=boot_ns() / 1e9)
             with suppress(OSError):  # Without Syncthing's answer, the status says that it is starting.
@@ -97,8 +104,12 @@ class UploadAgent:
                     long_open=announcer.long_open()[:SHOWN_NAMES],
                     is_unwatched=announcer.is_blind,
                 )
-                status = progress.read(status, has_scanned=announcer.has_scanned)
+                status = progress.read(status)
             self._write(status)
+            if status.state is not AgentState.FAILED:
+                worked_s = time.monotonic()
+            elif time.monotonic() - worked_s > _FAILED_S:  # Without timed scans, Syncthing would not try again.
+                os.kill(os.getpid(), signal.SIGTERM)
             if status.state is AgentState.RUNNING:
                 with suppress(OSError):  # On a full disk.
                     folder.note_file_count(status.files)

@@ -21,7 +21,7 @@ from farmd.sync.changes import ChangeKind, is_within, parent_of
 from farmd.sync.watch import TreeWatch
 from farmd.uploads import kept
 from farmd.uploads.folder import MANY_FILES, OwnedFolder
-from farmd.uploads.names import CONFLICT_MARK, IGNORE_FILE, KEPT_FOLDER, MARKER, OWN_PATTERNS, TEMPORARY_PREFIX
+from farmd.uploads.names import CONFLICT_MARK, IGNORE_FILE, KEPT_FOLDER, OWN_PATTERNS, TEMPORARY_PREFIX
 
 _GATHER_S = 0.005
 """The pause after an event, in which a new file gets its writer, or its last name."""
@@ -54,8 +54,6 @@ class ChangeAnnouncer:
         self._first_deletion_s = self._last_deletion_s = 0.0
         self._open_since_s: dict[str, float] = {}
         self._ignored: set[str] | None = None
-        self.has_scanned = False
-        """Whether Syncthing has ended the scan with which it starts."""
         self._seen_s = self._scanned_s = time.monotonic()
         self._watch = TreeWatch(self._root, OWN_PATTERNS)
         self._examine_tree("")
@@ -74,7 +72,7 @@ class ChangeAnnouncer:
 
     def step(self) -> None:
         """Wait up to a second for changes, and announce those that are due. Raises FolderReplaced."""
-        timeout_s = _OPEN_POLL_S if self._open_since_s or self._deleted or not self.has_scanned else _IDLE_POLL_S
+        timeout_s = _OPEN_POLL_S if self._open_since_s or self._deleted else _IDLE_POLL_S
         if select.select([] if self.is_blind else [self._watch], [], [], timeout_s)[0]:
             time.sleep(_GATHER_S)
         now_s = time.monotonic()
@@ -91,9 +89,6 @@ class ChangeAnnouncer:
 
     def _announce(self, now_s: float) -> None:
         """Take the watch's events, and have Syncthing scan the names that are ready. Raises OSError."""
-        if not self.has_scanned:
-            self._scan([MARKER])  # Any scan waits for the first.
-            self.has_scanned = True
         self._changed.update(filter(None, self._watch.take()))
         if self._watch.has_missed or (self.is_blind and now_s - self._scanned_s > _BLIND_SCAN_S):
             self._watch.close()

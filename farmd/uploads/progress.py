@@ -23,11 +23,9 @@ class SyncProgress:
         self._lacking_since_s: dict[str, float] = {}
         self._backlog_since_s: float | None = None
 
-    def read(self, status: AgentStatus, *, has_scanned: bool) -> AgentStatus:
-        """Return the agent's `status` with what Syncthing says now. Raises OSError if that does not answer.
-
-        Until Syncthing `has_scanned` the folder once, its numbers say nothing.
-        """
+    def read(self, status: AgentStatus) -> AgentStatus:
+        """Return the agent's `status` with what Syncthing says now. Raises OSError if that does not answer."""
+        is_ready = self._syncthing.is_ready  # Before its first scan has ended, its numbers say nothing.
         ask = self._syncthing.get
         # The peers' changes are read before the needs, which therefore cover them.
         connections = ask("system/connections")["connections"]
@@ -40,7 +38,7 @@ class SyncProgress:
         folder = ask("db/status")
         if folder.get("error"):
             return replace(status, state=AgentState.FAILED, cause=folder["error"])
-        if not has_scanned:
+        if not is_ready:
             return status
         lacking_since_s, unavailable = self._examine_needs(folder["needTotalItems"], status.at_s)
         failures = (ask("folder/errors", perpage=SHOWN_NAMES)["errors"] or ()) if folder["errors"] else ()

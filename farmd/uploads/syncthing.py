@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import http.client
 import json
 import os
@@ -10,6 +11,7 @@ import secrets
 import shutil
 import socket
 import subprocess
+import sys
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from ipaddress import ip_address
@@ -23,12 +25,16 @@ from farmd.base import programs
 from farmd.base.files.durable import replace_file, sync_folder, sync_tree
 from farmd.base.files.handles import scoped
 from farmd.model.network.rules import at_port
+from farmd.uploads.names import MARKER
 from farmd.uploads.records import LEAST_FREE_PERCENT, AgentSettings
 
 PROGRAM = "syncthing"
 MOST_VERSIONS = 100
 _CALL_S = 30.0
 _STOP_S = 20.0
+_JOURNALS = (".log", "-wal")
+_GET_FLAGS, _SET_FLAGS, _SYNC_FLAG = 0x80086601, 0x40086602, 0x8
+"""Of <linux/fs.h>."""
 
 _CONFIG = """\
 <configuration version="36">
@@ -76,7 +82,11 @@ _CONFIG = """\
   </options>
 </configuration>
 """
-_DEVICE = '<device id="{device}" name={node} compression="never"><address>tcp://{address}</address></device>'
+_DEVICE = """\
+<device id="{device}" name={node} compression="never">
+    <address>tcp://{address}</address>
+    <paused>true</paused>
+  </device>"""
 
 
 def is_installed() -> bool:
@@ -117,6 +127,8 @@ class Syncthing:
         self._environment |= {"STMONITORED": "yes", "STHASHING": "standard", "STNOUPGRADE": "1"}
         self._process: subprocess.Popen[bytes] | None = None
         self._flushed: dict[str, int] = {}
+        self.is_ready = False
+        """Whether Syncthing has scanned the folder, and may talk to its peers."""
 
     def make_key(self) -> str:
         """Make this node's key unless it exists, and return its device ID."""
@@ -160,15 +172,27 @@ class Syncthing:
         except subprocess.TimeoutExpired:
             self._process.kill()
 
-    def flush_index(self) -> None:
-        """Make the index durable, which Syncthing does not.
+    def connect_after_scan(self) -> None:
+        """Wait for the scan with which Syncthing starts, and then let it talk to its peers.
 
-        Else: 1. a power cut takes the record of a received file; 2. a peer deletes the file; 3. this node takes its own
-        copy for a new upload, and brings it back.
+        Else: 1. a power cut comes between a file's arrival and its record; 2. a peer deletes the file; 3. the index
+        hears of that first, so the scan takes the file for a new upload, and brings it back.
+        """
+        self.scan([MARKER])  # Any scan waits for the first.
+        self.flush_index()
+        self._call("POST", "system/resume", [], _CALL_S)
+        self.is_ready = True
+
+    def flush_index(self) -> None:
+        """Make the index durable, which Syncthing does not, and have the kernel sync each write to its journal.
+
+        A file of which the index has lost all records counts as a new upload, even if a peer has deleted it.
         """
         times = {}
         for path in self._home.glob("index-*/*"):
             with suppress(FileNotFoundError), scoped(os.open(path, os.O_RDONLY)) as fd:
+                if path.name.endswith(_JOURNALS) and path.name not in self._flushed:
+                    _sync_each_write(fd)
                 times[path.name] = os.fstat(fd).st_mtime_ns
                 if times[path.name] != self._flushed.get(path.name):
                     os.fsync(fd)
@@ -202,3 +226,10 @@ class Syncthing:
     def _run(self, *arguments: str) -> str:
         """Run a short command of Syncthing, and return its output."""
         return programs.run([PROGRAM, *arguments], _CALL_S, environment=self._environment).checked()
+
+
+def _sync_each_write(fd: int) -> None:
+    """Give the open file `fd` the attribute of `chattr +S`, if its file system has that."""
+    with suppress(OSError):
+        flags = int.from_bytes(fcntl.ioctl(fd, _GET_FLAGS, bytes(4)), sys.byteorder)
+        fcntl.ioctl(fd, _SET_FLAGS, (flags | _SYNC_FLAG).to_bytes(4, sys.byteorder))

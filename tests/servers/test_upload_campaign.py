@@ -101,13 +101,14 @@ def test_all_folders_end_equal_with_every_synced_upload_and_no_deleted_one(make_
     for fault in ([cut_power, pull_cable, cut_power, reboot, split] * 4)[:count]:
         node = chance.choice(NODES)
         earlier = logged(lab, "written")
+        began_s = time.time()
         fault(lab, node, chance)
         # What the others had before the return must be there when the node counts as current again.
         took_s = Farm(lab).wait(
             f"{node} is current", lambda node=node: folder_status(lab, node)["state"] == "current", seconds=120
         )
         lacking = earlier - uploading.listing(lab, node).keys() - logged(lab, "doomed")
-        print(fault.__name__, node, f"current after {took_s:.0f} s")
+        print(fault.__name__, node, f"at {began_s:.1f}, current after {took_s:.0f} s")
         assert not lacking
         time.sleep(chance.uniform(0, 3))
 
@@ -120,5 +121,5 @@ def test_all_folders_end_equal_with_every_synced_upload_and_no_deleted_one(make_
     assert len(kept) > 30 * count
     whole = {name: hashlib.md5(hashlib.sha256(name.encode()).digest() * 1000).hexdigest() for name in kept}
     assert {name: files.get(name) for name in kept} == whole
-    assert not logged(lab, "deleted") & files.keys()
+    assert sorted(logged(lab, "deleted") & files.keys()) == []
     must(lab, "node1", "farmctl status --wait 120")

@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import re
 import sys
 import tempfile
 from collections.abc import Collection, Mapping
@@ -40,6 +41,7 @@ from farmd.uploads.records import (
 
 _SETTINGS_FOLDER = "uploads"
 """Has a settings file for each agent. The unit names that path, too."""
+_DEVICE_ID = re.compile("[A-Z2-7]{7}(-[A-Z2-7]{7}){7}")
 _SILENT_S = 20.0
 """An agent that writes no status for this long has failed. It looks at all files when it starts."""
 _FRESH_S = 5.0
@@ -93,7 +95,8 @@ class AgentKeeper:
     def learn(self, peers: Mapping[str, PeerReport | None]) -> None:
         """Take the device IDs of the `peers`, and their folder's owner if this node has no folder."""
         devices = {node: peer.device for node, peer in self._settings.peers.items()}
-        self._set_devices(devices | {node: peer.device for node, peer in peers.items() if peer and peer.device})
+        reported = {node: peer.device for node, peer in peers.items() if peer and _DEVICE_ID.fullmatch(peer.device)}
+        self._set_devices(devices | reported)
         is_missing = self._status is not None and self._status.state is AgentState.MISSING
         if is_missing and not (self._settings.make_as or self.folder.path.is_relative_to(STACK_UPLOADS)):
             owner = next((peer.owner for peer in peers.values() if peer and peer.owner), None)

@@ -31,7 +31,7 @@ UPLOADS_MISSING = UPLOADS_HALTED.variant(
 )
 UPLOADS_NOT_IN_USE = UPLOADS_MISSING.variant(
     text="{me} exchanges no uploads in {path}: no container has mounted it yet",
-    remedy="Run `farmctl module roll {module} --restart`. `uploads` must name a volume or folder of the Compose file",
+    remedy="Run `farmctl module restart {module} --node all`. `uploads` must name a volume or folder of the Compose file",
 )
 UPLOADS_UNMOUNTED = UPLOADS_HALTED.variant(
     text="{me} exchanges no uploads in {path}: nothing is mounted at {cause}",
@@ -55,7 +55,7 @@ UPLOADS_DISK_FULL = error(
     runbook=_PAGE,
     logged_as="uploads.disk_full",
 )
-UPLOAD_FILES_FAIL = error(
+UPLOAD_FILES_FAIL = warning(
     "uploads-files-fail",
     "{me} cannot exchange some files in {path}: {cause}",
     "If they are another user's, run `chown -R {user} {path}` on {me}. A name must be UTF-8 in its composed form",
