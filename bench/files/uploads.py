@@ -36,8 +36,10 @@ _UPLOAD_BYTES, _FILE_BYTES = 200_000, 4000
 _DIRECTORIES = 100
 _WWW_DATA = 33
 _DEFAULT_UPLOADS = 9
-_PATIENCE_S = 1800.0
+_PATIENCE_S, _FILE_PATIENCE_S = 1800.0, 180.0
 _SETTLE_S = 10.0
+_NEW_FOLDER = {"fsWatcherEnabled": "true", "fsWatcherDelayS": "10", "rescanIntervalS": "3600"}
+"""What Syncthing gives a folder that a user adds."""
 _PLAIN = "/srv/www/site/media"
 _RSYNCD = f"printf '[media]\\npath = {FOLDER}\\n' >/etc/rsyncd.conf; systemd-run rsync --daemon --no-detach"
 
@@ -82,7 +84,7 @@ def spread_times_ms(lab: Lab, count: int) -> list[float]:
         write_file(folders[number % len(NODES)] / name, os.urandom(_UPLOAD_BYTES))
         began_s = time.monotonic()
         while not all((folder / name).exists() for folder in folders):
-            if time.monotonic() - began_s > _PATIENCE_S:
+            if time.monotonic() - began_s > _FILE_PATIENCE_S:
                 raise TimeoutError(f"{name} does not arrive")
             time.sleep(0.003)
         times_ms.append(1000 * (time.monotonic() - began_s))
@@ -121,7 +123,7 @@ def run_with_defaults(lab: Lab) -> None:
         home = must(lab, node, "echo /var/lib/farm-uploads/*/syncthing").strip()
         settings = ElementTree.parse(file := lab.server(node).path(f"{home}/config.xml"))
         folder = settings.findall("folder")[0]
-        folder.attrib = {"id": folder.attrib["id"], "path": FOLDER, "fsWatcherEnabled": "true"}
+        folder.attrib = {"id": folder.attrib["id"], "path": FOLDER, **_NEW_FOLDER}
         folder[:] = [ElementTree.Element("device", id=device.attrib["id"]) for device in folder.findall("device")]
         settings.write(file)
         must(lab, node, f"systemd-run -u plain -E HOME={home} {AS_OWNER} syncthing serve --no-browser --home={home}")

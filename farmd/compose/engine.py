@@ -7,7 +7,6 @@ import http.client
 import json
 import os
 import shutil
-import socket
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from functools import partial
@@ -17,6 +16,7 @@ from urllib.parse import quote, urlencode
 
 from farmd.base import programs
 from farmd.base.errors import reason
+from farmd.base.net.blocking_http import UnixHttpConnection
 
 PROJECT_LABEL = "com.docker.compose.project"
 SERVICE_LABEL = "com.docker.compose.service"
@@ -41,20 +41,6 @@ class EngineError(OSError):
     def __init__(self, status: int, text: str) -> None:
         super().__init__(text)
         self.status = status
-
-
-class _UnixConnection(http.client.HTTPConnection):
-    """An HTTP connection to the Unix socket `path`."""
-
-    def __init__(self, path: str, timeout_s: float | None) -> None:
-        super().__init__("localhost", timeout=timeout_s)
-        self._path = path
-
-    def connect(self) -> None:
-        """Connect to the socket. Raises OSError."""
-        self.sock = socket.socket(socket.AF_UNIX)
-        self.sock.settimeout(self.timeout)
-        self.sock.connect(self._path)
 
 
 class ContainerEngine:
@@ -154,7 +140,7 @@ class ContainerEngine:
     ) -> Iterator[http.client.HTTPResponse]:
         """Make a request, and yield its answer unread. A `body` of bytes is JSON, and any other is an archive."""
         headers = {"Content-Type": "application/json" if isinstance(body, bytes) else "application/x-tar"}
-        with closing(_UnixConnection(_SOCKETS[self.name], timeout_s)) as connection:
+        with closing(UnixHttpConnection(_SOCKETS[self.name], timeout_s)) as connection:
             try:
                 self._connect(connection)
                 connection.request(method, f"{path}?{urlencode(query)}", body, headers if body else {})
@@ -165,7 +151,7 @@ class ContainerEngine:
             except (http.client.HTTPException, json.JSONDecodeError) as error:
                 raise OSError(f"{self.name} has broken off its answer") from error
 
-    def _connect(self, connection: _UnixConnection) -> None:
+    def _connect(self, connection: UnixHttpConnection) -> None:
         """Open `connection`. Podman has no daemon, so its socket is started if need be."""
         try:
             if self.name == "podman" and not Path(_SOCKETS[self.name]).exists():

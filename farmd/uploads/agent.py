@@ -27,7 +27,7 @@ from farmd.uploads import kept, syncthing
 from farmd.uploads.announcer import ChangeAnnouncer, FolderReplaced
 from farmd.uploads.folder import OwnedFolder, prepare
 from farmd.uploads.progress import SHOWN_NAMES, SyncProgress
-from farmd.uploads.records import AgentSettings, AgentState, AgentStatus, Halted
+from farmd.uploads.records import AgentSettings, AgentState, CopyStatus, Halted
 
 _STATUS_S, _STARTING_STATUS_S = 1.0, 0.2
 _FAILED_S = 15.0
@@ -41,7 +41,7 @@ class UploadAgent:
         self._settings = settings
         # Opened as root: the folder's owner must not be able to tell farmd anything.
         self._status_fd = os.open(settings.status_file, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        self._status = AgentStatus(settings.digest, 0.0, AgentState.STARTING)
+        self._status = CopyStatus(settings.digest, 0.0, AgentState.STARTING)
 
     def run(self) -> str:
         """Run Syncthing until SIGTERM raises SystemExit, or return why the next agent must start. Raises OSError."""
@@ -116,7 +116,7 @@ class UploadAgent:
                     program.flush_index()
             time.sleep(_STARTING_STATUS_S if status.state is AgentState.STARTING else _STATUS_S)
 
-    def _write(self, status: AgentStatus) -> None:
+    def _write(self, status: CopyStatus) -> None:
         """Overwrite the status file with `status`. Its first line counts, and a reader may find that torn."""
         text = json.dumps(to_json(replace(status, at_s=status.at_s or boot_ns() / 1e9)))
         os.pwrite(self._status_fd, f"{text}\n".encode(), 0)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from farmd.uploads.records import AgentState, AgentStatus, PeerReport
+from farmd.uploads.records import AgentState, CopyReport, CopyStatus
 
 MOST_LAG_S = 60.0
 """A serving node loses its clients when it has lacked something for this long. A large file may take a while."""
@@ -50,7 +50,7 @@ class UploadGate:
         self._targets.clear()
         self._heard.clear()
 
-    def update(self, own: AgentStatus | None, peers: Mapping[str, PeerReport | None], now_s: float) -> None:
+    def update(self, own: CopyStatus | None, peers: Mapping[str, CopyReport | None], now_s: float) -> None:
         """Open or close the gate by the status of this node's agent, and by the reports of the view's other nodes.
 
         None stands for an agent or a peer that is silent.
@@ -71,7 +71,7 @@ class UploadGate:
         if self.is_open and now_s - (self.behind_since_s or now_s) > MOST_LAG_S:
             self.close(now_s)
 
-    def _has_caught_up(self, own: AgentStatus, peers: Mapping[str, PeerReport | None], now_s: float) -> bool:
+    def _has_caught_up(self, own: CopyStatus, peers: Mapping[str, CopyReport | None], now_s: float) -> bool:
         """Return whether this node has all that its `peers` had at some moment after the gate has closed."""
         sources = _running(peers)
         self._follow(own, {node: peer for node, peer in sources.items() if now_s - peer.age_s >= self._closed_s}, now_s)
@@ -83,7 +83,7 @@ class UploadGate:
         self._all_heard_s = self._all_heard_s or own.at_s
         return own.lacking_since_s is None or own.lacking_since_s > self._all_heard_s
 
-    def _follow(self, own: AgentStatus, sources: Mapping[str, PeerReport], now_s: float) -> None:
+    def _follow(self, own: CopyStatus, sources: Mapping[str, CopyReport], now_s: float) -> None:
         """Keep for each of the peers `sources` the oldest reported change of which the status `own` has not heard."""
         targets = {}
         for node, peer in sources.items():
@@ -99,6 +99,6 @@ class UploadGate:
         self._targets = targets
 
 
-def _running(peers: Mapping[str, PeerReport | None]) -> dict[str, PeerReport]:
+def _running(peers: Mapping[str, CopyReport | None]) -> dict[str, CopyReport]:
     """Return those of `peers` whose Syncthing can send files."""
     return {node: peer for node, peer in peers.items() if peer and peer.state is AgentState.RUNNING}

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from farmd.uploads.records import AgentSettings, AgentState, AgentStatus, PeerIndex
+from farmd.uploads.records import AgentSettings, AgentState, CopyStatus, PeerIndex
 from farmd.uploads.syncthing import Syncthing
 
 SHOWN_NAMES = 5
@@ -23,7 +23,7 @@ class SyncProgress:
         self._lacking_since_s: dict[str, float] = {}
         self._backlog_since_s: float | None = None
 
-    def read(self, status: AgentStatus) -> AgentStatus:
+    def read(self, status: CopyStatus) -> CopyStatus:
         """Return the agent's `status` with what Syncthing says now. Raises OSError if that does not answer."""
         is_ready = self._syncthing.is_ready  # Before its first scan has ended, its numbers say nothing.
         ask = self._syncthing.get

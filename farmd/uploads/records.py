@@ -109,7 +109,7 @@ class PeerIndex:
 
 
 @dataclass(frozen=True, slots=True)
-class AgentStatus:
+class CopyStatus:
     """What an agent writes each second. Times are those of CLOCK_BOOTTIME."""
 
     settings: str
@@ -143,7 +143,7 @@ class AgentStatus:
 
 
 @dataclass(frozen=True, slots=True)
-class PeerReport:
+class CopyReport:
     """What a node tells the others about its copy of an upload folder."""
 
     state: AgentState

@@ -11,7 +11,7 @@ from farmd.base.terminal import printable_line
 from farmd.config.upload_folders import STACK_UPLOADS, UploadFolder
 from farmd.findings.catalogue import upload_folders as findings
 from farmd.findings.finding import Finding
-from farmd.uploads.records import LEAST_FREE_PERCENT, AgentState, AgentStatus, PeerReport, unit_of
+from farmd.uploads.records import LEAST_FREE_PERCENT, AgentState, CopyReport, CopyStatus, unit_of
 
 _HALTS = {
     AgentState.NO_PROGRAM: findings.UPLOADS_WITHOUT_SYNCTHING,
@@ -22,14 +22,14 @@ _HALTS = {
 }
 
 
-def behind(folder: UploadFolder, me: str, own: AgentStatus | None) -> Finding:
+def behind(folder: UploadFolder, me: str, own: CopyStatus | None) -> Finding:
     """Return the reason why the node `me`, whose agent has the status `own`, gets no clients because of `folder`."""
     cause = f"it lacks {counted(own.lacking, 'change')}" if own and own.lacking else ""
     return findings.UPLOADS_BEHIND(module=folder.module, path=folder.path, me=me, cause=cause)
 
 
 def troubles(
-    folder: UploadFolder, me: str, own: AgentStatus, peers: Mapping[str, PeerReport | None]
+    folder: UploadFolder, me: str, own: CopyStatus, peers: Mapping[str, CopyReport | None]
 ) -> Iterator[Finding]:
     """Yield all that is wrong with `folder` on the node `me`, by its agent's status `own` and the `peers`' reports."""
     about = {"module": folder.module, "path": folder.path, "me": me}

@@ -9,7 +9,6 @@ import json
 import os
 import secrets
 import shutil
-import socket
 import subprocess
 import sys
 from collections.abc import Sequence
@@ -24,6 +23,7 @@ from xml.sax.saxutils import quoteattr
 from farmd.base import programs
 from farmd.base.files.durable import replace_file, sync_folder, sync_tree
 from farmd.base.files.handles import scoped
+from farmd.base.net.blocking_http import UnixHttpConnection
 from farmd.model.network.rules import at_port
 from farmd.uploads.names import MARKER
 from farmd.uploads.records import LEAST_FREE_PERCENT, AgentSettings
@@ -209,10 +209,7 @@ class Syncthing:
     def _call(self, method: str, path: str, query: Sequence[tuple[str, object]], timeout_s: float | None) -> bytes:
         """Send one request about the folder, and return the body of its answer."""
         target = f"/rest/{path}?{urlencode([('folder', self._settings.share), *query])}"
-        with closing(http.client.HTTPConnection("localhost")) as connection:
-            connection.sock = socket.socket(socket.AF_UNIX)
-            connection.sock.settimeout(timeout_s)
-            connection.sock.connect(str(self._socket))
+        with closing(UnixHttpConnection(str(self._socket), timeout_s)) as connection:
             try:
                 connection.request(method, target, headers={"X-API-Key": self._api_key})
                 answer = connection.getresponse()

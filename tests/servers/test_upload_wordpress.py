@@ -9,8 +9,8 @@ from tests.servers.database import NODES, PAIR
 from tests.servers.documents import ROOT, blocks, recipe
 from tests.servers.installing import must
 from tests.servers.terminal import HERE, follow, in_lab, type_in
-from tests.servers.test_wordpress import GUIDE, PACKAGES, assert_kept, install_wordpress, prepare, upload
 from tests.servers.uploading import wait_equal
+from tests.servers.wordpress import GUIDE, PACKAGES, assert_kept, install_wordpress, prepare, upload
 
 pytestmark = pytest.mark.lab
 

@@ -12,6 +12,20 @@ from dataclasses import dataclass
 from typing import IO
 
 
+class UnixHttpConnection(http.client.HTTPConnection):
+    """An HTTP connection to the Unix socket `path`."""
+
+    def __init__(self, path: str, timeout_s: float | None) -> None:
+        super().__init__("localhost", timeout=timeout_s)
+        self._path = path
+
+    def connect(self) -> None:
+        """Connect to the socket. Raises OSError."""
+        self.sock = socket.socket(socket.AF_UNIX)
+        self.sock.settimeout(self.timeout)
+        self.sock.connect(self._path)
+
+
 @dataclass(frozen=True, slots=True)
 class HttpEndpoint:
     """An HTTP server to send requests to. `host` may end in a port. Without `tls` nothing is encrypted."""

@@ -32,10 +32,10 @@ from farmd.uploads.records import (
     STATUS_FOLDER,
     AgentSettings,
     AgentState,
-    AgentStatus,
+    CopyReport,
+    CopyStatus,
     FolderOwner,
     PeerDevice,
-    PeerReport,
     unit_of,
 )
 
@@ -59,7 +59,7 @@ class AgentKeeper:
         self._config = config
         self._file = config.state_dir / _SETTINGS_FOLDER / f"{folder.ident}.json"
         self._unit = unit_of(folder.ident)
-        self._status: AgentStatus | None = None
+        self._status: CopyStatus | None = None
         self._heard_s = boot_ns() / 1e9
         self._started_s = -_START_AGAIN_S
         self._failure = ""
@@ -81,18 +81,18 @@ class AgentKeeper:
         known = self._stored.peers if self._stored else {}
         self._set_devices({node: peer.device for node, peer in known.items()})
 
-    def read_status(self) -> AgentStatus | None:
+    def read_status(self) -> CopyStatus | None:
         """Return the agent's newest status; None while it starts. One that has been silent for long has failed."""
         with suppress(OSError, ValueError, TypeError, KeyError):  # Also if the agent is writing just now.
             with open(self._settings.status_file, "rb") as file:
-                self._status = from_json(AgentStatus, json.loads(file.readline()))
+                self._status = from_json(CopyStatus, json.loads(file.readline()))
             self._heard_s = max(self._heard_s, self._status.at_s)
         now_s = boot_ns() / 1e9
         if now_s - self._heard_s > _SILENT_S:
-            return AgentStatus("", now_s, AgentState.FAILED, self._failure or "its unit does not run")
+            return CopyStatus("", now_s, AgentState.FAILED, self._failure or "its unit does not run")
         return self._status if self._status and now_s - self._status.at_s < _FRESH_S else None
 
-    def learn(self, peers: Mapping[str, PeerReport | None]) -> None:
+    def learn(self, peers: Mapping[str, CopyReport | None]) -> None:
         """Take the device IDs of the `peers`, and their folder's owner if this node has no folder."""
         devices = {node: peer.device for node, peer in self._settings.peers.items()}
         reported = {node: peer.device for node, peer in peers.items() if peer and _DEVICE_ID.fullmatch(peer.device)}

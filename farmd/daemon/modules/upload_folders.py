@@ -30,7 +30,7 @@ from farmd.model.runtime.events import EventType
 from farmd.model.upload_folders import KeptFilesData, UndeletedData, UploadFolderData
 from farmd.uploads import review
 from farmd.uploads.gate import UploadGate
-from farmd.uploads.records import AgentState, AgentStatus, PeerReport
+from farmd.uploads.records import AgentState, CopyReport, CopyStatus
 
 _CONDITION = "uploads"
 _REPORTS = "/v1/upload-folders/reports"
@@ -41,7 +41,7 @@ _BRIEF_S = 5.0
 _ENGINE_S = 0.02
 """Pause between two polls for an engine that is starting. It must hear of the gate before the others let it in."""
 
-NodeReports = Mapping[str, PeerReport]
+NodeReports = Mapping[str, CopyReport]
 """One node's reports, by the path of the upload folder."""
 
 
@@ -181,13 +181,13 @@ class UploadFolders(Controller):
             reports[node] = {}
             if not isinstance(answer, FarmError):
                 with suppress(ValueError, TypeError, KeyError):
-                    reports[node] = from_json(dict[str, PeerReport], answer.data["folders"])
+                    reports[node] = from_json(dict[str, CopyReport], answer.data["folders"])
         return reports
 
     def _data(self, path: str) -> UploadFolderData:
         """Return the status of the upload folder `path` on this node."""
         agent, gate, now_s = self._agents[path], self._gates[path], _now_s()
-        own = agent.read_status() or AgentStatus("", now_s, AgentState.STARTING)
+        own = agent.read_status() or CopyStatus("", now_s, AgentState.STARTING)
         state = "halted" if own.state.is_halted else "current" if gate.is_open else "behind"
         return UploadFolderData(
             module=agent.folder.module,
@@ -207,11 +207,11 @@ class UploadFolders(Controller):
         """Return what the other nodes must know about this node's copy of each upload folder."""
         reports = {}
         for path, agent in self._agents.items():
-            own = agent.read_status() or AgentStatus("", _now_s(), AgentState.STARTING)
+            own = agent.read_status() or CopyStatus("", _now_s(), AgentState.STARTING)
             complete = [device for device, index in own.peers.items() if index.is_complete]
             is_current, age_s = self._gates[path].is_open, _now_s() - own.at_s
-            reports[path] = PeerReport(own.state, age_s, is_current, own.device, own.sequence, complete, own.owner)
-        return {"folders": to_json(reports, dict[str, PeerReport])}
+            reports[path] = CopyReport(own.state, age_s, is_current, own.device, own.sequence, complete, own.owner)
+        return {"folders": to_json(reports, dict[str, CopyReport])}
 
     async def _kept(self, *, path: str, since: int, below: str = "", after: str = "") -> KeptFilesData:
         """List the files that other nodes have deleted or overwritten in the upload folder `path`.

@@ -31,7 +31,7 @@ UPLOADS_MISSING = UPLOADS_HALTED.variant(
 )
 UPLOADS_NOT_IN_USE = UPLOADS_MISSING.variant(
     text="{me} exchanges no uploads in {path}: no container has mounted it yet",
-    remedy="Run `farmctl module restart {module} --node all`. `uploads` must name a volume or folder of the Compose file",
+    remedy="Run `farmctl module restart {module} --node all`. `uploads` must name one of its volumes",
 )
 UPLOADS_UNMOUNTED = UPLOADS_HALTED.variant(
     text="{me} exchanges no uploads in {path}: nothing is mounted at {cause}",

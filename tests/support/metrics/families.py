@@ -33,6 +33,8 @@ def status() -> FarmStatus:
     tried = TrialData(at="2026-08-01T03:30:02.000Z", good=True, text="", running=False)
     found["modules"][0]["trial"] = tried
     found["modules"][0]["backup"] = {"at": "", "age_seconds": 60, "every_seconds": 600, "overdue": False, "failure": ""}
+    counts = dict.fromkeys(("files", "lacking_files", "behind_seconds", "free_bytes", "conflicts"), 1)
+    found["uploads"] = [{"module": "web", "path": "/srv/uploads", "state": "behind", "kept_in": "", **counts}]
     found["sync"] = [
         {"paths": [{"path": "/var/www", "version": 7, "state": "current", "change_count": 0, "changes": []}]}
     ]

@@ -6,16 +6,16 @@ from dataclasses import replace
 import pytest
 
 from farmd.uploads.gate import MOST_LAG_S, UploadGate
-from farmd.uploads.records import AgentState, AgentStatus, PeerIndex, PeerReport
+from farmd.uploads.records import AgentState, CopyReport, CopyStatus, PeerIndex
 
 
 def own(at_s, heard=0, **more):
     peers = {"B": PeerIndex(heard, is_complete=False, is_connected=True)}
-    return replace(AgentStatus("", at_s, AgentState.RUNNING, device="A", peers=peers), **more)
+    return replace(CopyStatus("", at_s, AgentState.RUNNING, device="A", peers=peers), **more)
 
 
 def peer(sequence, **more):
-    return replace(PeerReport(AgentState.RUNNING, is_current=True, device="B", sequence=sequence), **more)
+    return replace(CopyReport(AgentState.RUNNING, is_current=True, device="B", sequence=sequence), **more)
 
 
 def is_open_after(gate, status, **peers):
@@ -53,14 +53,14 @@ def test_a_peer_may_vouch_for_a_node_whose_number_stands_still(closed):
     assert is_open_after(closed, own(101, heard=5), b=peer(6, complete_devices=["A"]))
 
 
-@pytest.mark.parametrize("third", [None, PeerReport(AgentState.STARTING)])
+@pytest.mark.parametrize("third", [None, CopyReport(AgentState.STARTING)])
 def test_a_silent_peer_is_awaited_unless_another_is_current(closed, third):
     assert not is_open_after(closed, own(101, heard=5), b=peer(5, is_current=False), c=third)
     assert is_open_after(closed, own(102, heard=5), b=peer(5), c=third)
 
 
 def test_a_halted_peer_is_not_awaited(closed):
-    assert is_open_after(closed, own(101), b=PeerReport(AgentState.UNMOUNTED))
+    assert is_open_after(closed, own(101), b=CopyReport(AgentState.UNMOUNTED))
 
 
 @pytest.mark.parametrize("lag", [{"heard": 5}, {"heard": 9, "lacking_since_s": 101}, {"state": AgentState.STARTING}])

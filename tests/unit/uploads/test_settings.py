@@ -5,15 +5,16 @@ from pathlib import Path
 
 import pytest
 
+from farmd.apps.translation import module_changes
 from farmd.apps.upload_links import link_uploads
 from farmd.base.errors import ConfigError
+from farmd.config.app.reader import parse_app
 from farmd.config.farm.reader import parse
 from farmd.config.module.proxying import upstreams
 from farmd.config.module.reader import parse_module
 from farmd.config.module.writer import render_module
 from farmd.config.upload_folders import UPLOAD_PORTS, UploadFolder, with_ports
 from farmd.model.network.rules import Affinity
-from tests.unit.apps.test_translation import app, deployed, module
 
 FARM = """
 [farm]
@@ -72,12 +73,12 @@ def test_each_folder_has_a_port_of_its_own():
 
 
 def test_an_application_keeps_its_folder_through_a_rollback():
-    static = 'static = { "/media/" = "media/public" }'
-    modules = deployed(app(f'uploads = ["media"]\n{static}'))
-    assert deployed(app(static), modules) == modules
-    assert module(modules, "shop").site.static == {"/media/": "/srv/farm/shop/uploads/media/public"}
-    assert module(modules, "shop").unit_settings["farm-static@shop"]["User"] == "app-shop"
+    text = 'name = "shop"\nhosts = ["example.com"]\nweb.command = "serve"\nstatic = { "/media/" = "media/public" }\n'
+    modules = module_changes(parse_app(f'{text}uploads = ["media"]'), {})
+    assert module_changes(parse_app(text), modules) == {}
     config = cluster(**modules)
+    assert config.modules[0].site.static == {"/media/": "/srv/farm/shop/uploads/media/public"}
+    assert config.modules[0].unit_settings["farm-static@shop"]["User"] == "app-shop"
     assert (config.uploads[0].path, config.shared[0].exclude) == (Path("/srv/farm/shop/uploads/media"), ("/media",))
 
 
