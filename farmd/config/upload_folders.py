@@ -48,7 +48,7 @@ def place_fault(name: str) -> str:
     """Return why the absolute path `name` cannot be an upload folder; "" if it can, or if it is a relative name."""
     path = Path(name)
     if top := next((top for top in _UNFIT if path.is_relative_to(top)), ""):
-        return f"it lies in {top}"
+        return f"Syncthing may not write in {top}"
     return "it holds other programs' files" if name in _SYSTEM else ""
 
 

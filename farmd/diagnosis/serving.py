@@ -17,6 +17,7 @@ from farmd.findings.catalogue.network import VIP_CLAIMED
 from farmd.findings.finding import Finding
 from farmd.model.cluster.nodes import SILENT, MemberState, Role
 from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.upload_folders import UPLOADS_CONDITION
 
 if TYPE_CHECKING:
     from farmd.diagnosis.proxied import ProxiedRequests
@@ -103,6 +104,8 @@ def _of_group(
     is_shared = _count_applications(name, statuses) > 1
     if not running and clients.are_served:
         running = [member for member in members if _is_last_resort(name, member, modules.get(member["name"]))]
+    elif not (running or clients.all_fail):
+        running = [member for member in members if _lacks_only_uploads(name, member, statuses.get(member["name"]))]
     elif (
         clients.all_fail and not is_shared and all("traffic" in statuses.get(member["name"], ()) for member in running)
     ):
@@ -166,6 +169,15 @@ def _is_last_resort(name: str, member: MemberData, module: ModuleData | None) ->
     shares = (share for share in member["groups"] if share["group"] == name and share["buckets"])
     runs = member["state"] in _IN_VIEW and (module is None or module["state"] == "UP")
     return runs and any(share.get("hindrance") == Unavailability.NOT_WELL.word for share in shares)
+
+
+def _lacks_only_uploads(name: str, member: MemberData, own: FarmStatus | None) -> bool:
+    """Return whether `member` is a last resort for the service `name`, and only its uploads speak against it."""
+    conditions = own.get("conditions", ()) if own and own["lease"]["valid"] else ()
+    unmet = [
+        condition["name"] for condition in conditions if condition["group"] == name and condition["state"] != "met"
+    ]
+    return unmet == [UPLOADS_CONDITION] and _is_last_resort(name, member, None)
 
 
 def _answers(rule: RuleData, member: MemberData, view: FarmStatus, own: FarmStatus | None) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from typing import TypedDict
 
+UPLOADS_CONDITION = "uploads"
 KEPT_DAYS = 14
 """A node keeps a file for this long after another node has deleted or overwritten it."""
 
@@ -35,6 +36,8 @@ class KeptFile(TypedDict):
     """In seconds since 1970."""
     is_missing: bool
     """The upload folder has no file of this name now."""
+    is_same: bool
+    """The upload folder has this very version now."""
 
 
 class KeptFilesData(TypedDict):

@@ -9,7 +9,7 @@ from datetime import datetime
 from pathlib import Path
 
 from farmd.base.errors import FarmError
-from farmd.base.phrases import counted
+from farmd.base.phrases import counted, duration
 from farmd.base.terminal import printable_line
 from farmd.config.app.values import release_folder
 from farmd.config.upload_folders import UploadFolder
@@ -44,14 +44,16 @@ def undelete(
     plans = {}
     for path, below in places.items():
         kept = yield from _kept_by_node(cluster, path, below, since)
-        oldest = oldest_versions(kept)
+        oldest = [(node, file) for node, file in oldest_versions(kept) if not file["is_same"]]
         plans[path] = [(node, file) for node, file in oldest if file["is_missing"] or order.with_overwritten]
         if overwritten := len(oldest) - len(plans[path]):
             text = f"{path} also has older versions of {counted(overwritten, 'file')}: --overwritten brings those back"
             yield Progress("plan", text, kind="remark")
     names = [f"{path}/{file['name']}" for path, plan in plans.items() for _, file in plan]
     if not names:
-        yield done("no deleted file of that time is kept")
+        yield done(
+            printable_line(f"no file of {order.target} that was deleted in the last {duration(order.within_s)} is kept")
+        )
         return
     shown = names if order.is_dry_run else names[:_SHOWN]
     more = [f"and {len(names) - len(shown)} more"] if len(names) > len(shown) else []
@@ -127,6 +129,7 @@ def _bring_back(cluster: Clients, path: str, plan: Sequence[tuple[str, KeptFile]
             outcome = cluster.on(node).client().undelete_uploads(path, dict(versions[start : start + _FILES_A_CALL]))
             restored += outcome.data["restored"]
             failures += outcome.data["failures"]
-            yield Progress("restore", f"{restored} of {len(plan)} files are back in {path}", node)
+            if restored < len(plan):
+                yield Progress("restore", f"{restored} of {len(plan)} files are back in {path}", node)
     if failures:
         raise UNDELETE_FAILED.error(path=path, restored=restored, wanted=len(plan), cause=printable_line(failures[0]))

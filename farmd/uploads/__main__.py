@@ -18,6 +18,7 @@ from farmd.base.net.codec import from_json
 from farmd.uploads import folder, kept
 from farmd.uploads.agent import UploadAgent
 from farmd.uploads.records import AgentSettings
+from farmd.uploads.syncthing import Syncthing
 
 
 def main(command: str, settings_file: str = "", request_file: str = "") -> str | None:
@@ -34,8 +35,11 @@ def main(command: str, settings_file: str = "", request_file: str = "") -> str |
     if record is None or not (owned := folder.OwnedFolder(settings, record)).is_same():
         return f"{settings.path} is not in use on this node"
     owned.become_owner()
-    answer = kept.list_kept(owned.path, **request) if command == "kept" else kept.bring_back(owned.path, **request)
-    json.dump(answer, sys.stdout)
+    if command == "kept":
+        json.dump(kept.list_kept(owned.path, **request), sys.stdout)
+    else:
+        last_mode = Syncthing(settings, owned.syncthing_home).last_mode
+        json.dump(kept.bring_back(owned.path, request["versions"], last_mode), sys.stdout)
     return None
 
 

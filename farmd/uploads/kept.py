@@ -12,7 +12,7 @@ import re
 import shutil
 import stat
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path, PurePath
 
@@ -57,20 +57,20 @@ def list_kept(root: Path, since_s: float, below: str, after: str) -> KeptFilesDa
     for name, kept_at_s in _versions():
         if kept_at_s >= int(since_s) and name > after and PurePath(name).is_relative_to(below):
             oldest[name] = min(kept_at_s, oldest.get(name, kept_at_s))
-    files = [
-        KeptFile(name=name, kept_at=oldest[name], is_missing=not os.path.lexists(root / name))
-        for name in sorted(oldest)[:_PAGE]
-    ]
+    files = []
+    for name in sorted(oldest)[:_PAGE]:
+        present = _size_and_time(root / name)
+        is_same = present == _size_and_time(_version_path(name, oldest[name]))
+        files.append(KeptFile(name=name, kept_at=oldest[name], is_missing=present is None, is_same=is_same))
     return KeptFilesData(files=files, has_more=len(oldest) > _PAGE)
 
 
-def bring_back(root: Path, versions: Mapping[str, int]) -> UndeletedData:
+def bring_back(root: Path, versions: Mapping[str, int], last_mode: Callable[[str], int | None]) -> UndeletedData:
     """Move the `versions`, each a name with the time when it was set aside, back into the upload folder `root`.
 
-    The other nodes set a file aside that this replaces.
+    The other nodes set a file aside that this replaces. `last_mode` returns the permissions of a deleted directory.
     """
     restored, failures = 0, []
-    mode = stat.S_IMODE(root.stat().st_mode)
     for name, kept_at_s in versions.items():
         target = root / name
         try:
@@ -80,14 +80,23 @@ def bring_back(root: Path, versions: Mapping[str, int]) -> UndeletedData:
             version.lstat()
             for parent in reversed(target.parents):
                 if not parent.exists():
-                    parent.mkdir()
-                    parent.chmod(mode)
+                    mode = last_mode(str(parent.relative_to(root))) or stat.S_IRWXU
+                    parent.mkdir(stat.S_IRWXU)
+                    parent.chmod(mode | stat.S_IRWXU)
             # A move may be a copy, and nobody must see half of that.
             Path(shutil.move(version, target.with_name(f"{TEMPORARY_PREFIX}{os.getpid()}.tmp"))).replace(target)
             restored += 1
         except OSError as error:
             failures.append(f"{name}: {reason(error)}")
     return UndeletedData(restored=restored, failures=failures[:_MOST_FAILURES])
+
+
+def _size_and_time(path: Path) -> tuple[int, int] | None:
+    """Return the size of the file `path` and the time of its last change; None if it is missing."""
+    with suppress(OSError):
+        status = path.lstat()
+        return status.st_size, status.st_mtime_ns
+    return None
 
 
 def _versions() -> Iterator[tuple[str, int]]:

@@ -25,6 +25,7 @@ _HALTS = {
 def behind(folder: UploadFolder, me: str, own: CopyStatus | None) -> Finding:
     """Return the reason why the node `me`, whose agent has the status `own`, gets no clients because of `folder`."""
     cause = f"it lacks {counted(own.lacking, 'change')}" if own and own.lacking else ""
+    cause += f" ({_names(own.failures[:1])})" if own and cause and own.failures else ""
     return findings.UPLOADS_BEHIND(module=folder.module, path=folder.path, me=me, cause=cause)
 
 

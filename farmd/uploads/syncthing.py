@@ -121,7 +121,7 @@ class Syncthing:
         self._home = home
         self._socket = home / "api.sock"
         self._unclean_mark = home / "running"
-        self._api_key = secrets.token_hex(16)
+        self._api_key_file = home / "api-key"
         self._environment = {"PATH": os.environ.get("PATH", os.defpath), "HOME": str(home), "TZ": "UTC"}
         # No second process that restarts the first, and no race of checksum routines at each start.
         self._environment |= {"STMONITORED": "yes", "STHASHING": "standard", "STNOUPGRADE": "1"}
@@ -138,13 +138,14 @@ class Syncthing:
                 (self._home / name).unlink(missing_ok=True)
             self._run("generate", f"--home={self._home}")
             own = ElementTree.parse(self._home / "config.xml").findall("device")[0]
+            replace_file(self._api_key_file, secrets.token_hex(16).encode())
             sync_tree(self._home)
             replace_file(file, own.attrib["id"].encode())
         return file.read_text()
 
     def start(self, folder: Path) -> None:
         """Start Syncthing for `folder`. It keeps old versions below this process's working directory."""
-        text = config_text(self._settings, folder, self._socket, self._api_key)
+        text = config_text(self._settings, folder, self._socket, self._api_key_file.read_text())
         replace_file(self._home / "config.xml", text.encode())
         argv = [PROGRAM, "serve", "--no-browser", f"--home={self._home}"]
         if self._unclean_mark.exists():
@@ -202,6 +203,12 @@ class Syncthing:
         """Return the JSON answer to a GET of `path` below /rest, about the folder."""
         return json.loads(self._call("GET", path, list(query.items()), _CALL_S))
 
+    def last_mode(self, name: str) -> int | None:
+        """Return the permissions that the directory `name` has had before its deletion; None if they are not known."""
+        with suppress(OSError, KeyError, ValueError):
+            return int(self.get("db/file", file=name)["global"]["permissions"], 8) or None
+        return None
+
     def scan(self, names: Sequence[str]) -> None:
         """Have Syncthing look at these `names` in the folder, and wait for that. The name "" is the whole folder."""
         self._call("POST", "db/scan", [("sub", os.fsencode(name)) for name in names], None)
@@ -211,7 +218,7 @@ class Syncthing:
         target = f"/rest/{path}?{urlencode([('folder', self._settings.share), *query])}"
         with closing(UnixHttpConnection(str(self._socket), timeout_s)) as connection:
             try:
-                connection.request(method, target, headers={"X-API-Key": self._api_key})
+                connection.request(method, target, headers={"X-API-Key": self._api_key_file.read_text()})
                 answer = connection.getresponse()
                 body = answer.read()
             except http.client.HTTPException as error:

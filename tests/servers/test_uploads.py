@@ -52,8 +52,9 @@ def lab(module_servers, package):
     uploading.prepare(lab, package)
     must(lab, "node2", f"install -d -o www-data -g www-data {FOLDER}")
     for node in ("node1", "node2"):
-        as_owner(lab, node, f"mkdir old; for n in $(seq 30); do echo $n >old/$n; done; echo {node} >from-{node}")
+        as_owner(lab, node, f"mkdir -m 751 old; for n in $(seq 30); do echo $n >old/$n; done; echo {node} >from-{node}")
 
+    assert "no such folder" in refused(lab, "node1", f"farmctl module add nginx --uploads {FOLDER}s --yes")
     must(lab, "node3", "mv /usr/bin/syncthing /usr/bin/away")
     refusal = refused(lab, "node1", f"farmctl module add nginx --uploads {FOLDER} --yes")
     assert "node3 lacks" in refusal
@@ -148,6 +149,8 @@ def test_one_command_brings_deleted_and_overwritten_files_back(lab):
     assert "old/7" in must(lab, "node1", "farmctl module undelete nginx --since 10m --dry-run")
     assert "brought back 30 files" in must(lab, "node1", "farmctl module undelete nginx --since 10m --yes")
     assert wait_equal(lab) | {"from-node1": before["from-node1"]} == before
+    assert must(lab, "node1", f"stat -c %a {FOLDER}/old") == "751\n"
+    assert "old/" not in must(lab, "node1", "farmctl module undelete nginx --since 10m --overwritten --dry-run")
     must(lab, "node3", f"farmctl module undelete {FOLDER}/from-node1 --since 10m --overwritten --yes")
     assert wait_equal(lab) == before
 
@@ -228,6 +231,7 @@ def test_a_node_gets_clients_only_when_it_has_caught_up_or_is_the_last(lab):
     assert folder_status(lab, "node3")["behind_seconds"] > 20
     must(lab, "node1", "farmctl --node node1 module stop nginx; farmctl --node node2 module stop nginx")
     Farm(lab).wait("node3 is the last resort", lambda: has_clients(lab, "node3"))
+    assert re.search(r"nginx +at-risk", must(lab, "node3", "farmctl status || true"))
     must(lab, "node1", "farmctl --node node1 module start nginx; farmctl --node node2 module start nginx")
 
     must(lab, "node3", "nft delete table inet t")

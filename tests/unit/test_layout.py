@@ -99,7 +99,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "trace": COMMON | {"client", "host", "filter"},
     "cli": COMMON
     | {"access", "revisions", "joining", "client", "lab", "doctor", "channel", "mirror.datapath"}
-    | {"host", "install", "operations", "console", "apps", "compose"},
+    | {"host", "install", "operations", "console", "apps", "compose", "uploads.names"},
 }
 """Which packages a package may import besides itself. `client` is the module that speaks the daemon's API."""
 

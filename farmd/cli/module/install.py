@@ -128,6 +128,23 @@ def terminal_operator(session: Session, yes: bool) -> Operator:
     )
 
 
+def _checked_uploads(given: list[str]) -> tuple[str, ...]:
+    """Return the `given` upload folders as normal paths. Raises FarmError if one is missing, or holds a database.
+
+    farmd cannot look into every folder, and takes a missing one for a new node's.
+    """
+    from farmd.findings.catalogue.upload_folders import UPLOADS_NO_FOLDER, UPLOADS_WITH_DATABASE
+    from farmd.uploads.names import find_database
+
+    paths = tuple(map(os.path.normpath, given))
+    for path in filter(os.path.isabs, paths):
+        if not os.path.isdir(path):
+            raise UPLOADS_NO_FOLDER.error(path=printable(path))
+        if database := find_database(Path(path)):
+            raise UPLOADS_WITH_DATABASE.error(path=printable(path), file=printable(database), me="this node")
+    return paths
+
+
 def _check_containers(module: ModuleConfig) -> None:
     """Raise FarmError if a container of `module` mounts data that the module does not mirror."""
     import asyncio
@@ -246,7 +263,7 @@ def add(
         source, name, wanted, parse_settings(settings or []), tuple(access_log or ()), parse_affinity(affinity)
     )
     request = replace(request, ack=ack, backup=load_backup_file(backup) if backup else {})
-    request = replace(request, uploads=tuple(map(os.path.normpath, uploads or ())))
+    request = replace(request, uploads=_checked_uploads(uploads or []))
     request = replace(request, wanted=replace(wanted, hosts=tuple(host or ())))
     if folder is not None or (str(source) == _COMPOSE and not (source / "module.toml").exists()):
         from farmd.operations.compose.add import add_stack

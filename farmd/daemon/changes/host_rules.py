@@ -103,7 +103,7 @@ def upload_faults(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
         if folder.path not in known and not syncthing.is_installed():
             yield SYNCTHING_MISSING.error(**about, advice=install_advice("syncthing"))
         elif folder.path not in known and (database := find_database(folder.path)):
-            yield UPLOADS_WITH_DATABASE.error(**about, file=printable_line(database))
+            yield UPLOADS_WITH_DATABASE.error(**about, path=folder.path, file=printable_line(database))
 
 
 def silent_gateway(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:

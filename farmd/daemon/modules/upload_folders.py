@@ -27,12 +27,11 @@ from farmd.findings.finding import Finding
 from farmd.model.cluster.nodes import NodeId, Role
 from farmd.model.cluster.unavailability import Unavailability
 from farmd.model.runtime.events import EventType
-from farmd.model.upload_folders import KeptFilesData, UndeletedData, UploadFolderData
+from farmd.model.upload_folders import UPLOADS_CONDITION, KeptFilesData, UndeletedData, UploadFolderData
 from farmd.uploads import review
 from farmd.uploads.gate import UploadGate
 from farmd.uploads.records import AgentState, CopyReport, CopyStatus
 
-_CONDITION = "uploads"
 _REPORTS = "/v1/upload-folders/reports"
 _ASK_S = 2.0
 _CATCHING_UP_S = 0.5
@@ -86,8 +85,8 @@ class UploadFolders(Controller):
         self._has_begun = self._was_away = False
         self._lease_lost_s: float | None = None
         for group in self._groups.values():
-            eligibility.report(group, _CONDITION, unknown("farmd has not looked at the upload folders yet"))
-            eligibility.tolerate(group, _CONDITION, True)
+            eligibility.report(group, UPLOADS_CONDITION, unknown("farmd has not looked at the upload folders yet"))
+            eligibility.tolerate(group, UPLOADS_CONDITION, True)
 
     def on_event(self, kind: str, data: Mapping[str, Any]) -> None:
         """Close all gates as soon as the lease is lost: it may be back before the next step."""
@@ -171,7 +170,7 @@ class UploadFolders(Controller):
                 behind[agent.folder] = review.behind(agent.folder, self._config.me.name, agent.read_status())
         for module, group in self._groups.items():
             finding = next((finding for folder, finding in behind.items() if folder.module == module), None)
-            self._eligibility.report(group, _CONDITION, unmet(finding, is_planned=True) if finding else MET)
+            self._eligibility.report(group, UPLOADS_CONDITION, unmet(finding, is_planned=True) if finding else MET)
         return list(behind.values())
 
     async def _ask_peers(self, peer_ids: list[NodeId]) -> dict[str, NodeReports]:

@@ -27,7 +27,7 @@ UPLOADS_WITHOUT_SYNCTHING = UPLOADS_HALTED.variant(
 )
 UPLOADS_MISSING = UPLOADS_HALTED.variant(
     text="{me} exchanges no uploads in {path}: that folder, or its owner, does not exist there",
-    remedy="On {me}, run `install -d -o USER -g GROUP {path}` with the user of the application",
+    remedy="If the path in `uploads` is right, run `install -d -o USER -g GROUP {path}` with the application's user",
 )
 UPLOADS_NOT_IN_USE = UPLOADS_MISSING.variant(
     text="{me} exchanges no uploads in {path}: no container has mounted it yet",
@@ -58,7 +58,7 @@ UPLOADS_DISK_FULL = error(
 UPLOAD_FILES_FAIL = warning(
     "uploads-files-fail",
     "{me} cannot exchange some files in {path}: {cause}",
-    "If they are another user's, run `chown -R {user} {path}` on {me}. A name must be UTF-8 in its composed form",
+    "If permission is denied, run `chown -R {user} {path}`. A name must be UTF-8 in its composed form",
     runbook=_PAGE,
     after_s=20,
 )
@@ -72,7 +72,8 @@ UPLOADS_ELSEWHERE = warning(
 UPLOADS_CONFLICT = warning(
     "uploads-conflict",
     "two nodes have changed the same file in {path}. The newer is there, and {me} keeps the other: {cause}",
-    "Look into {kept_in}/conflicts on {me}. Copy what you want into the upload folder, and delete the rest",
+    "Look into {kept_in}/conflicts; each node may keep another version. Copy what you want into the upload folder "
+    "with `cp -p`, and delete the rest",
     runbook=_PAGE,
     logged_as="uploads.conflict",
 )
@@ -98,15 +99,22 @@ SYNCTHING_MISSING = refusal(
 )
 UPLOADS_WITH_DATABASE = refusal(
     "uploads-with-database",
-    "module {module}",
+    "the upload folder {path}",
     "{file} on {me} belongs to a database, which copies of its files would corrupt",
     "Name only the folder with the uploads. A database needs a mirror: see `farmctl help own-service`",
     runbook=_PAGE,
 )
+UPLOADS_NO_FOLDER = refusal(
+    "uploads-no-folder",
+    "--uploads {path}",
+    "this node has no such folder",
+    "Check the path, or make the folder for the user who writes the uploads. The other nodes then make their own",
+    raises=BadRequest,
+)
 NO_SUCH_UPLOAD_FOLDER = refusal(
     "no-such-upload-folder",
     "{path}",
-    "it is in no upload folder",
+    "it is neither a module with uploads nor in an upload folder",
     "{known:?Name a module with uploads, or a path in {known}}{none:?No module has `uploads`}",
     raises=NotFound,
 )

@@ -36,8 +36,10 @@ def keep(name):
 )
 def test_a_version_comes_back_under_its_name(media, name, version):
     keep(version)
-    assert kept.list_kept(media, NOON_S, "", "")["files"] == [{"name": name, "kept_at": NOON_S, "is_missing": True}]
-    assert kept.bring_back(media, {name: NOON_S}) == {"restored": 1, "failures": []}
+    assert kept.list_kept(media, NOON_S, "", "")["files"] == [
+        {"name": name, "kept_at": NOON_S, "is_missing": True, "is_same": False}
+    ]
+    assert kept.bring_back(media, {name: NOON_S}, {}.get) == {"restored": 1, "failures": []}
     assert (media / name).read_text() == version
 
 
@@ -50,9 +52,15 @@ def test_only_the_oldest_version_of_the_time_and_the_place_is_listed(media):
     assert times == [[NOON_S], [NOON_S + 3600]]
 
 
+def test_a_directory_comes_back_with_its_permissions_or_else_closed(media):
+    keep(f"a/b/c~{NOON}")
+    kept.bring_back(media, {"a/b/c": NOON_S}, {"a": 0o775}.get)
+    assert [(media / name).stat().st_mode & 0o777 for name in ("a", "a/b")] == [0o775, 0o700]
+
+
 def test_a_name_outside_the_folder_or_without_a_version_changes_nothing(media):
     keep(f"../escape~{NOON}")
-    outcome = kept.bring_back(media, {"../escape": NOON_S, "/etc/x": NOON_S, "new/none": NOON_S})
+    outcome = kept.bring_back(media, {"../escape": NOON_S, "/etc/x": NOON_S, "new/none": NOON_S}, {}.get)
     assert (outcome["restored"], len(outcome["failures"]), list(media.iterdir())) == (0, 3, [])
 
 

@@ -38,7 +38,7 @@ def cluster(**texts):
         ('uploads = ["media"]', "not an absolute path"),
         ('uploads = ["/"]', "not a folder"),
         ('uploads = ["/srv/../etc"]', "not a folder"),
-        ('uploads = ["/etc/nginx"]', "lies in /etc"),
+        ('uploads = ["/etc/nginx"]', "may not write in /etc"),
         ('uploads = ["/var/lib/"]', "other programs' files"),
         ('uploads = ["/var/lib/farmd/x"]', "farmd's own"),
         ('uploads = ["/srv/a", "/srv/a/b"]', "overlaps /srv/a"),
