@@ -58,7 +58,7 @@ def test_one_line_merges_what_the_nodes_have_and_fails_no_request(cluster):
     for node in NODES:
         store = f"mkdir -p media/pictures; echo {node} >media/pictures/{node}; echo same >media/pictures/same"
         sh(cluster.lab, node, f"cd /srv/farm/shop/release; runuser -u app-shop -- sh -c '{store}'")
-    lines = recipe(GUIDE, "uploads = ").strip().replace("\n", "\\n")
+    lines = 'static = { "/static/" = "staticfiles", "/media/" = "media" }\\n' + recipe(GUIDE, "uploads = ").strip()
     with cluster.crowd() as crowd:
         done = cluster.deploy(
             f"{_VIEW}sed -i 's|^static = .*|{lines}|' farm-app.toml; mkdir media; echo mine >media/mine"

@@ -60,11 +60,11 @@ def lab(module_servers, package):
     assert "node3 lacks" in refusal
     assert "apt-get install syncthing" in refusal
     must(lab, "node3", "mv /usr/bin/away /usr/bin/syncthing")
-    as_owner(lab, "node2", "python3 -c \"import sqlite3; sqlite3.connect('old/a.db').execute('create table a (b)')\"")
+    as_owner(lab, "node2", "python3 -c \"import sqlite3; sqlite3.connect('a.db').execute('create table a (b)')\"")
     assert "a.db on node2 belongs to a database" in refused(
         lab, "node1", f"farmctl module add nginx --uploads {FOLDER} --yes"
     )
-    as_owner(lab, "node2", "rm old/a.db")
+    as_owner(lab, "node2", "rm a.db")
 
     uploading.add_module(lab, "--affinity client-ip-port")
     wait_equal(lab)
