@@ -271,8 +271,8 @@ def test_a_new_node_gets_the_files_and_a_removed_one_no_more(lab):
 
 def test_behind_the_proxy_the_uploader_sees_a_file_at_once_and_nobody_a_file_of_syncthing(lab):
     wait_healthy(lab)
-    must(lab, "node1", "sed -i 's/listen 80;/listen 80; listen 8000;/' /etc/nginx/conf.d/site.conf; farmctl sync")
-    must(lab, "node1", "sed -i 's/listen 80; //' /etc/nginx/conf.d/site.conf; farmctl sync --accept unhealthy")
+    must(lab, "node1", "sed -i 's/listen 80;/listen 8000;/' /etc/nginx/conf.d/site.conf")
+    must(lab, "node1", "farmctl sync --together --accept unhealthy")
     must(lab, "node1", "farmctl module add proxy --to nginx:8000 --yes")
     wait_healthy(lab)
 
