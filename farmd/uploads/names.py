@@ -18,7 +18,7 @@ KEPT_FOLDER = ".farm-kept"
 CONFLICT_MARK = ".sync-conflict-"
 TEMPORARY_PREFIX = ".syncthing."
 OWN_PATTERNS = (f"/{MARKER}", f"/{IGNORE_FILE}", f"/{KEPT_FOLDER}", "/lost+found", f"{TEMPORARY_PREFIX}*")
-"""What never reaches another node, as exclusions of `farmd.sync.trees`."""
+"""Exclusion patterns for the files in an upload folder that stay on their node."""
 NEVER_SERVED = (f"/{MARKER}", f"/{IGNORE_FILE}", f"/{KEPT_FOLDER}", f"/{TEMPORARY_PREFIX}", CONFLICT_MARK)
 """The proxy answers 404 for a path that contains one of these."""
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What farmd tells the agent of an upload folder, what the agent answers, and what nodes tell each other."""
+"""The settings and the status of an upload folder's agent, and the report that nodes exchange."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ class AgentSettings:
 
 
 class AgentState(StrEnum):
-    """What an agent does, or why it cannot run Syncthing."""
+    """An agent's state: starting, running, or the reason why it cannot run Syncthing."""
 
     STARTING = "starting"
     RUNNING = "running"
@@ -110,7 +110,7 @@ class PeerIndex:
 
 @dataclass(frozen=True, slots=True)
 class CopyStatus:
-    """What an agent writes each second. Times are those of CLOCK_BOOTTIME."""
+    """The status of this node's copy, which the agent writes each second. Times are those of CLOCK_BOOTTIME."""
 
     settings: str
     at_s: float
@@ -144,7 +144,7 @@ class CopyStatus:
 
 @dataclass(frozen=True, slots=True)
 class CopyReport:
-    """What a node tells the others about its copy of an upload folder."""
+    """A node's report to the other nodes on its copy of an upload folder."""
 
     state: AgentState
     age_s: float = 0.0

@@ -451,7 +451,7 @@ class ModuleConfig:
     """Where its application logs the status of each HTTP request."""
     move_connections: MoveConnections = MoveConnections.HTTP
     uploads: tuple[str, ...] = ()
-    """As written: see `upload_folders`."""
+    """The upload folders as module.toml names them. `upload_folders` has their full paths."""
     client_limits: ConnectionLimits | None = None
     proxy: ProxySettings | None = None
     site: SiteSettings | None = None
