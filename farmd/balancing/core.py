@@ -204,6 +204,8 @@ def _current_evidence(
     evidence = find_evidence(own.tallies, full, certainty, only_failures=has_sessions)
     if evidence and evidence.criterion.is_failure:
         return evidence
+    if own.since_errors != own.tallies and (onset := find_evidence(own.since_errors, full, PROOF, only_failures=True)):
+        return onset
     if state.is_failing and state.evidence and (relapse := find_relapse(own.tallies, full, state.evidence.criterion)):
         return relapse
     if full and not any(node.blames_clients for node in (own, *peers)) and (streak := _find_streak(own, peers)):
@@ -407,9 +409,8 @@ class GroupBalancer:
         failures = tuple(streak.failures for streak in self._streaks.values())
         shared_fields = (state.percent, has_sessions, tallies, state.symptom, failures, state.blames_clients)
         errors_s = (min(self._streaks[symptom].began_s for symptom in ERRORS), self._erred_s)
-        return NodeReport(
-            self._node, now_s, ceiling, *shared_fields, self._streaks_of_few(tallies) if own else {}, errors_s
-        )
+        own_fields = (self._streaks_of_few(tallies) if own else {}, errors_s, self._recent.since_errors(tallies))
+        return NodeReport(self._node, now_s, ceiling, *shared_fields, *own_fields)
 
     def tallies(self, own: int) -> Tallies:
         """Return the counts of recent clients by symptom and time window.

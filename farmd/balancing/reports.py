@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from math import inf
 
 from farmd.balancing.streaks import COUNTED
-from farmd.balancing.tallies import Symptom, Tallies, Votes, Window
+from farmd.balancing.tallies import NO_TALLIES, Symptom, Tallies, Votes, Window
 from farmd.model.cluster.view import ConfigId
 
 _FORMAT = 2
@@ -42,6 +42,8 @@ class NodeReport:
     """The ways in which most of its requests fail. Peers are not told."""
     errors_s: tuple[float, float] = (inf, -inf)
     """When its streak of errors began, and when it last had an error. Peers are not told."""
+    since_errors: Tallies = NO_TALLIES
+    """`tallies` without the good answers from before its errors began. Peers are not told."""
 
 
 def pack_reports(config_id: ConfigId, reports: Mapping[int, NodeReport]) -> bytes:

@@ -127,6 +127,8 @@ class RecentClients:
         self._bad = [0] * len(Symptom)
         self._errors: dict[Symptom, deque[tuple[float, int]]] = {symptom: deque() for symptom in ERRORS}
         """The samples of the last `_PAGE_S` that had errors: when, and in which buckets."""
+        self._since_errors = dict.fromkeys(ERRORS, 0)
+        """The buckets that were seen since errors began, for as long as most of them have failed."""
         self._slots: dict[Window, list[tuple[float, list[int]]]] = {window: [] for window in Window}
         """When each slot began, and the buckets that were seen in it, by symptom."""
 
@@ -143,6 +145,10 @@ class RecentClients:
             self._bad[symptom] = self._bad[symptom] & ~outcomes.good | bad
             for slots in self._slots.values():
                 slots[-1][1][symptom] |= outcomes.good | outcomes.bad
+            if symptom in ERRORS and (outcomes.bad or self._since_errors[symptom]):
+                seen = self._since_errors[symptom] & self._seen(symptom, Window.SECONDS) | outcomes.good | outcomes.bad
+                do_most_fail = 2 * (seen & self._bad[symptom]).bit_count() >= seen.bit_count()
+                self._since_errors[symptom] = seen if do_most_fail else 0
 
     def tallies(self, own: int) -> Tallies:
         """Return the votes of the recent clients, by symptom and time window.
@@ -154,6 +160,28 @@ class RecentClients:
         if not self._slots[Window.MINUTE]:
             return NO_TALLIES
         return tuple(tuple(self._count(symptom, window, own) for window in self._slots) for symptom in Symptom)
+
+    def since_errors(self, tallies: Tallies) -> Tallies:
+        """Return `tallies` with only the clients since the errors began in the errors' window of some seconds.
+
+        Else the good answers from before a fault outvote it for seconds, on a node with too few clients for a shorter
+        window.
+        """
+        narrowed = list(tallies)
+        for symptom in ERRORS:
+            seen = self._since_errors[symptom] & self._seen(symptom, Window.SECONDS)
+            if seen and tallies[symptom][Window.SECONDS].total:
+                windows = list(tallies[symptom])
+                windows[Window.SECONDS] = Votes((seen & self._bad[symptom]).bit_count(), seen.bit_count())
+                narrowed[symptom] = tuple(windows)
+        return tuple(narrowed)
+
+    def _seen(self, symptom: Symptom, window: Window) -> int:
+        """Return the bitmap of the buckets that were tested for `symptom` in `window`."""
+        seen = 0
+        for _, slot in self._slots[window]:
+            seen |= slot[symptom]
+        return seen
 
     def _with_their_pages(self, now_s: float, symptom: Symptom, bad: int) -> int:
         """Record the bitmap `bad` of buckets with `symptom`, and return it plus those that had it within `_PAGE_S`.
@@ -177,8 +205,6 @@ class RecentClients:
         Slowness counts only in the bitmap `own` of this node's buckets. Errors and hangs count in all buckets, unless
         `own` is empty.
         """
-        seen = 0
-        for _, slot in self._slots[window]:
-            seen |= slot[symptom]
+        seen = self._seen(symptom, window)
         seen &= ALL_BUCKETS if own and (symptom in ERRORS or symptom in HANGS) else own
         return Votes((seen & self._bad[symptom]).bit_count(), seen.bit_count())

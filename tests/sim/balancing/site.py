@@ -138,6 +138,12 @@ class Site:
         """With sessions, the number of the node that gets this address."""
         return self._owners[self._by_address[address]]
 
+    def send_to(self, address, number):
+        """With sessions, give `address` a bucket of its own on the node with that `number`."""
+        taken = set(self._by_address.values())
+        free = (bucket for bucket in self.buckets if self._owners[bucket] == number and bucket not in taken)
+        self._by_address[address] = next(free)
+
     def invite(self, plan):
         """Let the visitors of a plan come, from time 0."""
         if visit := next(plan, None):

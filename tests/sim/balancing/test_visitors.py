@@ -94,3 +94,14 @@ def test_a_favicon_does_not_hide_its_pages_error_and_no_visitor_is_left_on_the_n
     assert site.run(300).is_healthy
     assert site.percents == [100] * 3
     assert 2 in map(site.owner_of, CROWD_ADDRESSES)
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_a_node_with_few_of_the_visitors_notices_its_errors_within_three_seconds(seed):
+    """With 14 addresses, few seconds have eight clients, and the good answers from before the fault outvote errors."""
+    site = site_with(visits.ordinary(seed=seed), seed, has_sessions=True)
+    for number, address in enumerate((*CROWD_ADDRESSES, *PROXY_ADDRESSES)):
+        site.send_to(address, 2 if number < 14 else number % 2)
+    site.run(9).nodes[2].error_rate = 1
+
+    assert site.run(3).percents == [100, 100, 2]
