@@ -230,6 +230,8 @@ class TakeoverMachine:
         """Since when nobody serves, as far as this node sees."""
         self._in_sync_since_s: float | None = None
         self._gave_back = False
+        self._was_standby = False
+        """This node has followed a primary, and has not taken the module from it."""
         self._fenced_since_s: float | None = None
         """Since when the other node is primary but is out of the view, or does not want the module."""
         self._has_asked = False
@@ -390,8 +392,10 @@ class TakeoverMachine:
 
         The failback is requested once, and only if the peer is the module's default primary and is fit to run it.
         """
-        if not seen.peer_in_view:
-            self._gave_back = False  # The default primary had failed.
+        if self._was_standby:  # A default primary that could have kept the module has given it away on purpose.
+            self._was_standby, self._gave_back = False, self._gave_back or seen.peer_wanted or seen.replica.runs_there
+        if not seen.peer_in_view or seen.peer_drained:
+            self._gave_back = False  # The default primary is absent.
         if not seen.replica.in_sync:
             self._in_sync_since_s = None
         elif self._in_sync_since_s is None:
@@ -426,6 +430,7 @@ class TakeoverMachine:
         if replica.role is ReplicaRole.TARGET or (replica.connected and replica.peer_serves and not replica.is_split):
             self._nobody_since_s = self._refusal = None
             self._had_everything = replica.role is ReplicaRole.SECONDARY
+            self._was_standby = True
             self.state, self.why = PairState.SECOND, "" if seen.in_view else "this node is not in the cluster yet"
             if not replica.in_sync:
                 self.why = f"{self._peer} brings its replica up to date"
@@ -444,7 +449,8 @@ class TakeoverMachine:
         reports: list[PairCommand] = (
             [] if self._refusal else [ReportPair(ModuleEventType.TAKES_OVER, "takes over", reason)]
         )
-        self.state, self.why = PairState.TAKING, reason
+        self.state, self.why, self._was_standby = PairState.TAKING, reason, False
+        self._gave_back &= replica.connected  # A default primary whose mirror has failed is absent, too.
         return [*reports, self._command_mirror(MirrorVerb.PROMOTE)]
 
     def _ask_a_fenced_primary(self, now_s: float, seen: PairSeen) -> list[PairCommand]:

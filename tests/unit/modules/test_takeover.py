@@ -440,3 +440,28 @@ def test_a_drain_waits_while_the_arbiter_would_not_promote_the_other_node() -> N
 def test_a_standby_that_is_cut_off_from_the_primary_does_not_claim_that_nobody_serves(node: Node) -> None:
     assert (node.poll(), node.poll(IDLE)) == ([], [])
     assert node.machine.wait_reason.why == "node2 may serve it, or may have newer data"
+
+
+def test_a_switchover_from_the_default_primary_stays_until_that_node_was_absent() -> None:
+    node = Node(TakeoverMachine("node2", peer_is_default=True))
+    node.poll(FOLLOWS)
+    assert node.poll(SERVES) == [True]
+    assert node.after(10 * RETURN_S) == [True]
+
+    assert node.after(1, peer_drained=True) == [True]
+    assert node.after(1, peer_drained=False) == [MirrorVerb.SWAP]
+
+
+def test_the_default_primary_gets_the_module_back_after_its_mirror_alone_has_failed() -> None:
+    node = Node(TakeoverMachine("node2", peer_is_default=True))
+    node.poll(SERVES)
+    assert node.after(RETURN_S) == [MirrorVerb.SWAP]
+    node.machine.answered(node.now_s)
+    node.poll(FOLLOWS)
+
+    node.poll(replace(IDLE, connected=False))
+    assert node.after(SILENT_PATIENCE_S) == [MirrorVerb.PROMOTE]
+    node.machine.answered(node.now_s)
+
+    assert node.poll(SERVES) == [True]
+    assert node.after(RETURN_S) == [MirrorVerb.SWAP]
