@@ -38,13 +38,14 @@ def build(root: Path = ROOT) -> list[Path]:
 def build_filter(root: Path) -> list[Path]:
     """Compile `ebpf/farm.bpf.c` for the kernel's virtual machine, in the builds of `farmd.filter.control`.
 
-    Also compiles the programs of `farmd.filter.ports`.
+    Also compiles the programs of `farmd.filter.ports` and `farmd.filter.taps`.
     """
     return [
         _build_object(root, "farm.bpf.o"),
         _build_object(root, "farm_pull.bpf.o", "-DFARM_PULL"),
         _build_object(root, "farm_tc.bpf.o", "-DFARM_TC"),
         _build_object(root, "farm_ports.bpf.o", source="ebpf/ports.bpf.c"),
+        _build_object(root, "farm_tap.bpf.o", source="ebpf/tap.bpf.c"),
     ]
 
 

@@ -5,19 +5,9 @@
 #ifndef FARM_LEASE_H
 #define FARM_LEASE_H
 
+#include "deadline.h"
 #include "maps.h"
 #include "parse.h"
-
-// Returns whether this node's lease has ended, so that it may not serve.
-static __always_inline int lease_over(void)
-{
-	__u64 until_ns;
-
-	if (likely(bpf_jiffies64() < *(volatile __u64 *)&farm_deadline))
-		return 0;
-	until_ns = *(volatile __u64 *)&farm_deadline_ns;
-	return !until_ns || bpf_ktime_get_boot_ns() >= until_ns;
-}
 
 // Returns the first jiffy at which a lease with `left_ns` left may be over; 0: at once. Rounds down and takes off the
 // margin for late jiffies.

@@ -6,6 +6,7 @@
 #include <linux/bpf.h>
 #include <bpf/bpf_helpers.h>
 #include "farm_abi.h"
+#include "deadline.h"
 
 // Nearly all are variables, each in a section and so in a map of its own: their addresses are known when the filter is
 // loaded. That saves the look-up, and user space maps their memory. User space may write at any time. So the filter
@@ -26,11 +27,6 @@ struct farm_bitmaps farm_groups[FARM_GROUPS] SEC(".data.farm_planes");
 // Delivery `directed`: where frames are sent on to, and by which MAC address. Written by the engine; else unused.
 struct farm_routes farm_targets[FARM_GROUPS] SEC(".data.farm_routes");
 struct farm_macs farm_neighbours SEC(".data.farm_macs");
-
-// The first jiffy at which the lease may be over, and its exact end by CLOCK_BOOTTIME; both 0: closed. Written by the
-// lease program for the engine.
-__u64 farm_deadline SEC(".data.farm_lease");
-__u64 farm_deadline_ns SEC(".data.farm_lease");
 
 // SYNs that may have to be answered here after a takeover. Written by the filter, and marked by the engine.
 struct farm_syns farm_syns SEC(".data.farm_syns");

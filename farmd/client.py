@@ -60,6 +60,7 @@ if TYPE_CHECKING:
     from farmd.model.containers import ContainerNeeds, LackingData
     from farmd.model.explanation import Explanation
     from farmd.model.journal import JournalData
+    from farmd.model.libvirt_needs import GuestNeeds, GuestObstaclesData
     from farmd.model.mirror_change import MirrorChangeData, MirrorChangePlan
     from farmd.model.module_options import MirrorOptions, ReadyOptions
     from farmd.model.operations import OperationProgress
@@ -662,6 +663,10 @@ class Client:
     def container_needs(self, needs: ContainerNeeds) -> Answer[LackingData]:
         """Return which of `needs` the node does not meet."""
         return self._call("POST", "/v1/container-needs", "ContainerNeeds", asdict(needs), extra_s=_ENGINE_S)
+
+    def guest_needs(self, needs: GuestNeeds) -> Answer[GuestObstaclesData]:
+        """Return why the node could not run the libvirt guest that has these `needs`."""
+        return self._call("POST", "/v1/guest-needs", "GuestNeeds", asdict(needs), extra_s=_ENGINE_S)
 
     def plan_mirror_change(self, name: str, wanted: MirrorOptions) -> Answer[MirrorChangePlan]:
         """Return a module's `module.toml` after a change of its mirror; "" if it stays. Ask the module's primary."""

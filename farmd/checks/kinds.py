@@ -13,6 +13,7 @@ from farmd.base.privacy import with_private_query
 from farmd.checks.address import AddressCheck
 from farmd.checks.application import NamedPageCheck, PreparedCheck, application_needs
 from farmd.checks.dns import DnsCheck
+from farmd.checks.guest import GuestCheck
 from farmd.checks.http import HttpCheck
 from farmd.checks.interface import InterfaceCheck
 from farmd.checks.module import ModuleStateCheck
@@ -112,4 +113,5 @@ _MAKERS: dict[CheckKind, Callable[[ModuleCheck, CheckContext], ModuleProbe]] = {
     CheckKind.APPLICATION: lambda check, _: PreparedCheck(application_needs(check.target)),
     CheckKind.RELEASE: lambda check, _: PreparedCheck(stack_needs(check.target)),
     CheckKind.CONTAINERS: lambda check, _: ContainersCheck(check.target),
+    CheckKind.GUEST: lambda check, _: GuestCheck(check.target),
 }

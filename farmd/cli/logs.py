@@ -12,7 +12,7 @@ import typer
 from farmd.base.terminal import printable
 from farmd.cli.output import ReaderGone, print_note, say, say_json
 from farmd.cli.session import Session, verb
-from farmd.config import stacks
+from farmd.config import libvirt_guests, stacks
 from farmd.findings.catalogue.tools import JOURNALCTL_FAILED, JOURNALCTL_MISSING
 from farmd.findings.catalogue.usage import JOURNAL_IS_LOCAL
 from farmd.model.journal import MOST_LINES
@@ -67,7 +67,8 @@ def logs(
 def _has_journal(session: Session, module: str) -> bool:
     """Return whether the log of `module` is the journal of its units. Raises FarmError if there is no such module."""
     data = session.client().module(module).data
-    return "application" in data or "timers" in data or stacks.unit(module) in data["services"]
+    has_own_unit = bool({stacks.unit(module), libvirt_guests.unit(module)}.intersection(data["services"]))
+    return "application" in data or "timers" in data or has_own_unit
 
 
 def _print_output(session: Session, module: str, follow: bool, lines: int | None) -> None:

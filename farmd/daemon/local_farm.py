@@ -36,6 +36,7 @@ from farmd.daemon.mirrors.registers import Registers, prepare_mirror_keys
 from farmd.daemon.modules import routes as module_routes
 from farmd.daemon.modules.applications import ApplicationUnits
 from farmd.daemon.modules.fence import ApplicationFence
+from farmd.daemon.modules.libvirt_guests import LibvirtGuests
 from farmd.daemon.modules.manager import ModuleManager
 from farmd.daemon.modules.proxied_turn import ProxiedTurn
 from farmd.daemon.modules.rolling import RollingNode
@@ -184,6 +185,7 @@ class LocalFarm:
         daemon.add(ApplicationSecrets(config, engine, self._eligibility, nodes, supervisors, holder, emit))
         daemon.add(ApplicationUnits(config, emit))
         daemon.add(ComposeStacks(config, emit))
+        daemon.add(LibvirtGuests(config, self._modules.standby_replica, emit))
         gate = self._modules.prerequisites.sync_gate
         daemon.add(SharedPaths(config, configs.current.ring, engine, self._eligibility, daemon, gate))
         daemon.add(UploadFolders(config, self._hash_key, engine, self._eligibility, nodes, emit))

@@ -74,7 +74,7 @@ def _load(pin_dir: Path, image: str) -> None:
         fence.attach_fence(loaded.programs["farm_fence"], fence.LOOPBACK, pin_dir)
         fence.detach_fence(fence.LOOPBACK, pin_dir)
         folder.mkdir(mode=0o700)
-        for name in ("planes", "fenced"):
+        for name in ("planes", "fenced", "lease"):
             loaded.maps[f"farm_{name}"].pin(folder / name)
         for name in ("fence", "renew"):
             loaded.programs[f"farm_{name}"].pin(folder / name)

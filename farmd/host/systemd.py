@@ -473,7 +473,7 @@ async def start(unit: str, timeout_s: float | None = None) -> None:
         await _job("start", unit, timeout_s)
 
 
-async def stop(unit: str, timeout_s: float) -> None:
+async def stop(unit: str, timeout_s: float | None) -> None:
     """Stop `unit` and wait for its end. Raises FarmError; TimedOut if it is still stopping after `timeout_s`."""
     await _job("stop", unit, timeout_s)
 

@@ -13,12 +13,13 @@ from pathlib import Path
 from farmd.base.errors import FarmError, TimedOut, reason
 from farmd.base.lack import is_lack
 from farmd.base.phrases import counted, said_of
-from farmd.config import stacks
+from farmd.config import libvirt_guests, stacks
 from farmd.config.module import store
 from farmd.config.module.folder import load_any
 from farmd.config.module.values import ModuleConfig, ModuleMode
 from farmd.findings.catalogue.files import WORKS_OUTSIDE_MIRROR
 from farmd.host import cgroups, datafolders, shell, systemd
+from farmd.libvirt.node_files import load_state
 from farmd.modules import catalogue
 from farmd.modules.machine import RUNNING, ScriptCall, Transition, WaitReason
 from farmd.modules.ocf.application import ApplicationAgents
@@ -80,13 +81,23 @@ class ApplicationRunner:
         step = f"Wait, or run `farmctl module stop --force {self._config.name}`: the service then ends as in a crash"
         return WaitReason(self._stopping[1], step)
 
-    async def run_transition(self, row: Transition, only: Sequence[str], *, ill: bool) -> str:
+    @property
+    def guest_progress(self) -> WaitReason | None:
+        """How far the start or the stop of the module's guest is; None if there is none."""
+        progress = load_state(self._config.name).progress if self._config.libvirt else ""
+        return WaitReason(progress) if progress else None
+
+    async def run_transition(self, row: Transition, only: Sequence[str], *, ill: bool, saves: bool = False) -> str:
         """Run all steps of the transition `row`, and return the failure of a step that had to succeed, or "".
 
         `only` limits a restart to these services; empty means all. `ill` says that the application is unhealthy. With
         `strict_scripts`, a start ends at its first failure. A stop always goes on, so that the rest stops, too. If
-        farmd lacks a process, a descriptor or memory for a start, that error is raised.
+        farmd lacks a process, a descriptor or memory for a start, that error is raised. With `saves`, a stop saves the
+        module's guest instead of shutting it down.
         """
+        if saves:
+            with suppress(FileNotFoundError):  # The guest's unit has ended.
+                libvirt_guests.move_mark(self._config.name).touch()
         for call in row.scripts:
             try:
                 failure = await self._run_transition_step(call, row, only, ill=ill)
@@ -195,6 +206,9 @@ class ApplicationRunner:
         guard_s = self._config.guard.script_s
         if self._config.mode is not ModuleMode.MIRROR:
             await systemd.stop(unit, min(guard_s, _ILL_S) if ill else await self._planned_stop_s(unit))
+            return
+        if self._config.libvirt and libvirt_guests.move_mark(self._config.name).exists():
+            await systemd.stop(unit, None)  # A save takes as long as the memory needs. The unit gives up if it stalls.
             return
         # A sound service may idle while it stops: it waits for a guest, or for a container outside of its unit.
         # A database does the work itself, and recovers from its log if it is killed.

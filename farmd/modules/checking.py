@@ -27,8 +27,8 @@ from farmd.modules.untried import UntriedChecks
 
 _FIRST_GOOD_S = 60.0
 """How long an application that was just started may take until it answers."""
-_FIRST_GOOD_STACK_S = 900.0
-"""Many images fill their volume before they listen. A stack's unit ends by itself if a container fails meanwhile."""
+_FIRST_GOOD_SLOW_S = 900.0
+"""Many images fill their volume before they listen, and a guest may check its disks. Their units end at a crash."""
 
 
 class ModuleChecks:
@@ -272,7 +272,7 @@ class ModuleChecks:
         """
         environment = self._scripts.environment
         group = ControlGroup(f"{self._group}/{check.resource.replace('/', '_')}")
-        first_good_s = _FIRST_GOOD_STACK_S if self._config.compose else _FIRST_GOOD_S
+        first_good_s = _FIRST_GOOD_SLOW_S if self._config.compose or self._config.libvirt else _FIRST_GOOD_S
         first_s = first_good_s * patience if check.kind in ANSWERS and not self._is_condition(check) else 0.0
         was_held = self._was_held if self._config.pair and check.kind in (*ANSWERS, CheckKind.OCF) else None
         if check.goes_on:

@@ -21,6 +21,7 @@ from farmd.base.phrases import state_word
 from farmd.base.waiting import is_set_within
 from farmd.checks.probe import CheckSymptom
 from farmd.compat.sentences import has_failed_too_often
+from farmd.config import libvirt_guests
 from farmd.config.module.values import BootPolicy, CheckKind, ModuleAction, ModuleConfig, ModuleMode
 from farmd.findings.catalogue.operations import CHECKS_DO_NOT_ACT, STOPPED_MODULE_NOT_RESTARTED
 from farmd.host.cgroups import ControlGroup
@@ -141,6 +142,7 @@ class ModuleSupervisor:
         self._has_command = asyncio.Event()
         self._emitted_state = ""
         self._is_rolled = False
+        self._guest_rests = False
         self._planned_restarts = 0
         """How many of the module's services are being restarted on purpose."""
         self.placement: Placement = place(self)  # Last, because it uses the supervisor.
@@ -310,9 +312,13 @@ class ModuleSupervisor:
         finally:
             self._planned_restarts -= 1
             if self.has_begun and not self._planned_restarts:
-                self.checks.end()
-                self._started = True
-                self._settle()
+                self._begin_checks_anew()
+
+    def _begin_checks_anew(self) -> None:
+        """Forget what the checks have seen, and give the application as much time to answer as after a start."""
+        self.checks.end()
+        self._started = True
+        self._settle()
 
     def set_remote(self, resources: Mapping[str, ResourceState]) -> None:
         """Store the states of other nodes' resources that failover rules refer to, and evaluate the rules again."""
@@ -455,7 +461,7 @@ class ModuleSupervisor:
         """The reason why the module cannot serve yet, on this node or its peer; empty if there is none."""
         if self.lacks.why:
             return self.lacks
-        if slow := self._application.slow_stop:
+        if slow := self._application.guest_progress or self._application.slow_stop:
             return slow
         if self.is_paused and self.machine.rests_for:
             step = f"When its files are in order, run `farmctl module resume {self.config.name}`"
@@ -527,7 +533,8 @@ class ModuleSupervisor:
             await self._standby.end(transition.target, transition.action)
             if transition.target in RUNNING and not self._is_prepared:
                 await self._prepare()
-            failure, lacks = await self._application.run_transition(transition, only, ill=ill), False
+            failure = await self._application.run_transition(transition, only, ill=ill, saves=self._is_moving_guest)
+            lacks = False
         except Exception as error:  # A fault of ours is the module's failure, and never leaves it between two states.
             failure, lacks = f"farmd could not carry out its scripts: {type(error).__name__}: {error}", is_lack(error)
             self._outside.emit(ModuleEventType.FAILED, f"has failed: {failure}", failure)
@@ -552,9 +559,20 @@ class ModuleSupervisor:
         for on_change in self._subscribers:
             on_change()
 
+    @property
+    def _is_moving_guest(self) -> bool:
+        """Whether the running transition stops a sound guest for the other node, so that its memory should go along."""
+        machine = self.machine
+        if not self.config.libvirt or machine.busy is None or machine.busy.source not in RUNNING:
+            return False
+        is_left = not machine.allowed or (not machine.wanted and machine.others_can)
+        return is_left and not (self._cause or self._was_killed or machine.failure)
+
     def _update_serving(self) -> None:
         """Give this node the module's clients once all checks pass, and take them away at the first failure."""
         self.placement.note_health()
+        if self._is_moving_guest:
+            return  # It serves on while its memory is saved.
         good, bad = self.checks.verdict()
         if not self.machine.serves:
             why_not = "clients cannot reach it" if self.placement.cut_off else "its application is not running"
@@ -587,10 +605,15 @@ class ModuleSupervisor:
         clients.
 
         A running application is left alone while its checks are paused, or a rolling operation, planned restart or
-        package update works on it. `has_turn` lets a restart begin that has been waiting for other nodes.
+        package update works on it. So is a guest that rests. `has_turn` lets a restart begin that has been waiting for
+        other nodes.
         """
         self.awaits_turn = False
-        is_left_alone = self.is_paused or self._is_rolled or self._planned_restarts
+        has_rested = self._guest_rests
+        self._guest_rests = self.checks.states().get(libvirt_guests.CHECK_RESOURCE) is ResourceState.DOWN
+        if has_rested and not self._guest_rests and self.machine.serves:
+            self._begin_checks_anew()
+        is_left_alone = self.is_paused or self._is_rolled or self._planned_restarts or self._guest_rests
         if self.machine.state in RUNNING and (is_left_alone or self.placement.is_updated()):
             self._update_serving()
             return

@@ -15,6 +15,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from farmd.apps.account import listening_ports
 from farmd.base.terminal import printable
 from farmd.config.farm.values import Delivery
 from farmd.config.module import store
@@ -27,7 +28,7 @@ from farmd.config.module.extend import (
     with_data_settings,
     with_uploads,
 )
-from farmd.config.module.folder import MODULES, load_any
+from farmd.config.module.folder import MODULES, load_any, load_modules
 from farmd.config.module.reader import MODULE_FILE, parse_module
 from farmd.config.module.source import is_source, name_of
 from farmd.config.module.values import MIRROR_PORT, Balance, ModuleMode
@@ -248,6 +249,20 @@ def plan_module(cluster: Clients, name: str, module: str, wanted: ReadyOptions) 
     ):  # A plan assumes a new mirror.
         raise MODULE_EXISTS.error(module=module)
     return client.plan_module(name, wanted).data
+
+
+def plan_mirror(
+    cluster: Clients, config: Path, other: str, operator: Operator, directories: Sequence[str] = ()
+) -> tuple[dict[str, object], str]:
+    """Return the keys of a new mirror between this node and `other`. Raises FarmError if it could not start.
+
+    Also return why the data that `other` has in `directories` may be the better ones, or "".
+    """
+    taken = {module.pair.port for module in load_modules(config) if module.pair} | set(listening_ports())
+    port = next(port for port in range(MIRROR_PORT, 65536) if port not in taken)
+    answer = plan_with_open_port(operator, lambda: patient_client(cluster).examine_mirror(directories, other, port))
+    operator.offer_mirror_port([answer.node, other], port)
+    return {"nodes": [answer.node, other], "mirror_port": port}, answer.data["loses"]
 
 
 def propose(plan: PlanData, wanted: ReadyOptions, operator: Operator, ask: str = "Add this module") -> Steps[None]:

@@ -47,6 +47,10 @@ def remove_module(cluster: Clients, config: Path, module: str, operator: Operato
         from farmd.operations.compose.remove import remove_stack
 
         yield from remove_stack(cluster, module, text, partial(_remove, cluster, config, module, operator))
+    elif "libvirt" in module_values(text):
+        from farmd.operations.libvirt_guests import remove_guest
+
+        yield from remove_guest(cluster, module, text, partial(_remove, cluster, config, module, operator))
     else:
         yield from _remove(cluster, config, module, operator)
 
@@ -157,5 +161,8 @@ def _stop_everywhere(cluster: Clients, client: Client, module: str, config: Path
             if server is client:
                 raise
             # A server that is away learns of the removal when it is back.
-    if not (yield from wait(lambda: client.module(module).data["state"] == "STOP", _STOP_S)):
-        raise MODULE_NOT_STOPPED.error(module=module, within_s=_STOP_S)
+    while not (
+        yield from wait(lambda: client.module(module).data["state"] == "STOP", _STOP_S, what=f"{module} to stop")
+    ):
+        if not client.module(module).data.get("stopping"):  # farmd limits a stop that it is carrying out.
+            raise MODULE_NOT_STOPPED.error(module=module, within_s=_STOP_S)

@@ -141,6 +141,10 @@ class Polls:
             clock.sleep(max(0, min(self._every_s, left_s)))
             yield self
 
+    def extend(self, within_s: float) -> None:
+        """Let the wait last at least `within_s` from now, because what it waits for makes progress."""
+        self._until_s = max(self._until_s, clock.now_s() + within_s)
+
     def remind(self, what: str, why: str | Callable[[], str] = "") -> Steps[None]:
         """Say now and then that `what` is awaited. The line ends with `why`, or with what that returns."""
         now_s = clock.now_s()

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 
 from farmd.base.errors import FarmError
 from farmd.client import Client
@@ -35,10 +36,13 @@ def primary_of(cluster: Clients, module: str) -> str:
     return ""
 
 
-def await_arrival(here: Client, there: Client, module: str, wait_s: float) -> ModuleData:
+def await_arrival(
+    here: Client, there: Client, module: str, wait_s: float, show: Callable[[str], None] = lambda _: None
+) -> ModuleData:
     """Wait up to `wait_s` until a switchover has ended: the peer serves `module`, and the old primary is its standby.
 
     `here` is the old primary's API client, and `there` the peer's. Return the module's status on the old primary.
+    The time counts from the end of the application's stop, which farmd limits. `show` gets a line now and then.
     Raises FarmError on a timeout, or if the module fails to start on the peer or comes back.
     """
     first = here.module(module)
@@ -46,7 +50,8 @@ def await_arrival(here: Client, there: Client, module: str, wait_s: float) -> Mo
     failure = on_peer = ""
     has_left = is_back = runs_there = is_over = False
     resyncing_s = -math.inf
-    for _ in Polls(wait_s):
+    polls = Polls(wait_s)
+    for poll in polls:
         try:
             peer_status = there.module(module).data
             on_peer = f"there {condition(peer_status)}"
@@ -68,8 +73,13 @@ def await_arrival(here: Client, there: Client, module: str, wait_s: float) -> Mo
                     is_over = serves or stays_there or bool(start_failure(local_status))
                 else:
                     is_over = is_back or (runs_there and (state, readiness) == ("SECOND", "Ready"))
+            if local_status.get("stopping"):
+                polls.extend(wait_s)
         if is_over:
             break
+        doing = on_peer if has_left else condition(local_status)
+        for reminder in poll.remind(f"{module} to move", f": {doing}"):
+            show(reminder.line)
     if failure:
         raise SWITCHOVER_DID_NOT_START.error(
             module=module,

@@ -65,6 +65,7 @@ TESTS = (
     "tests/packet/test_tc.py",
     "tests/packet/test_replay.py",
     "tests/packet/test_fence.py",
+    "tests/packet/test_taps.py",
     "tests/packet/test_meter.py::test_a_status_of_500_and_a_reset_are_failures",
     "tests/packet/test_obstacles.py::test_a_fence_that_a_traffic_shaper_displaces_comes_back_or_is_reported",
     "tests/packet/test_obstacles.py::test_a_filter_that_was_taken_off_its_interface_comes_back",

@@ -31,7 +31,7 @@ _DATABASES = (
     "servers/guard_mount servers/held_writes servers/image servers/interrupted_resync servers/major_upgrade "
     "servers/new_disk servers/ordinary_services servers/postgresql_layouts servers/ready_mirrors "
     "servers/recover servers/restored servers/shutdown servers/standby_drill servers/two_mirrors "
-    "servers/backups servers/total_loss servers/updates servers/wrong_settings"
+    "servers/backups servers/total_loss servers/updates servers/wrong_settings servers/libvirt"
 )
 _SHARED_PATHS = (
     "lab/deploy lab/sync servers/application* servers/caddy servers/deployments servers/sync servers/wordpress "
@@ -62,11 +62,11 @@ SUBJECTS = {
     "farmd/findings": f"{_DIAGNOSIS} browser/stage lab/balancing lab/host",
     "farmd/lab": "lab/* servers/power servers/cluster servers/reference_site browser/ways metrics/*",
     # The farm.
-    "ebpf": f"{_PACKETS} lab/trace servers/compose",
+    "ebpf": f"{_PACKETS} lab/trace servers/compose servers/libvirt*",
     "cext": f"{_PACKETS} mirror/* checksum/* lab/sync",
     "cext/mirror": f"{_DATABASES} mirror/*",
     "cext/checksum": f"{_SHARED_PATHS} checksum/* mirror/*",
-    "farmd/filter": _PACKETS,
+    "farmd/filter": f"{_PACKETS} servers/libvirt*",
     "farmd/cluster": f"{_MEMBERSHIP} {_PACKETS} {_CHANGES} {_NETWORK}",
     "farmd/proxy": "servers/reference_site servers/proxy servers/proxied_apache servers/proxy_upgrade servers/host_*",
     "farmd/blocking": "servers/refusing lab/blocks",
@@ -77,6 +77,7 @@ SUBJECTS = {
     "farmd/modules": f"{_MODULES} {_DATABASES} servers/application_jobs",
     "farmd/apps": "servers/application* servers/upload_application",
     "farmd/compose": "servers/compose* servers/upload_stack",
+    "farmd/libvirt": "servers/libvirt*",
     "farmd/uploads": "servers/upload* servers/wordpress",
     "farmd/checks": f"{_MODULES} lab/floating lab/keepalived",
     "farmd/mirror": f"{_DATABASES} mirror/* sim/mirror/* sim/joint/*",
@@ -113,7 +114,8 @@ SUBJECTS = {
     ),
     "farmd/operations": (
         f"{_SHARED_PATHS} {_JOINING} lab/apply lab/drained lab/keepalived lab/module* lab/undo servers/adding "
-        "servers/console servers/growth servers/keepalived servers/previous servers/recover sim/operations/*"
+        "servers/console servers/growth servers/keepalived servers/previous servers/recover sim/operations/* "
+        "servers/libvirt"
     ),
     "farmd/console": _CONSOLE,
     "farmd/web": f"{_CONSOLE} servers/joining servers/application_access",

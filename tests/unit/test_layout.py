@@ -67,9 +67,10 @@ MAY_IMPORT: dict[str, set[str]] = {
     "uploads": COMMON | {"sync", "uploads.names"},
     "apps": COMMON | {"host", "uploads.names"},
     "compose": COMMON | {"host"},
+    "libvirt": COMMON | {"filter"},
     "sync": COMMON | {"channel", "client", "trees", "host", "operations", "apps", "compose"},
-    "checks": COMMON | {"host", "apps", "compose"},
-    "modules": COMMON | {"host", "checks"},
+    "checks": COMMON | {"host", "apps", "compose", "libvirt"},
+    "modules": COMMON | {"host", "checks", "libvirt"},
     "proxy": COMMON | {"host", "checks", "balancing", "apps", "uploads.names"},
     "mirrord": {"registers"},  # An alias for release a8d736c1.
     "access": COMMON,
@@ -80,7 +81,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "joining": COMMON | {"client", "host", "revisions"},
     "install": COMMON | {"host"},
     "install.dpkg_hook": COMMON | {"client", "host", "modules", "mirror.datapath"},
-    "operations": COMMON | {"client", "install", "joining", "revisions", "apps", "compose"},
+    "operations": COMMON | {"client", "install", "joining", "revisions", "apps", "compose", "libvirt"},
     "console": COMMON | {"client", "install", "joining"},
     "web": COMMON | {"client", "joining", "revisions", "console"},
     "daemon.policy": _DAEMON,
@@ -90,7 +91,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "daemon.network": _RUNTIME | {"trace"},
     "daemon.mirrors": _RUNTIME,
     "daemon.membership": _RUNTIME | {"daemon.changes"},
-    "daemon.modules": _BELOW_MODULES | {"checks", "sandbox", "compose"},
+    "daemon.modules": _BELOW_MODULES | {"checks", "sandbox", "compose", "libvirt"},
     "daemon.admin": _BELOW_MODULES | {"daemon.modules", "operations"},
     "daemon": _BELOW_MODULES | {"daemon.api", "daemon.membership", "daemon.modules", "daemon.admin"},
     # A frozen daemon cannot say how its lease stands, so the lab also looks at what is pinned.
@@ -99,7 +100,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "trace": COMMON | {"client", "host", "filter"},
     "cli": COMMON
     | {"access", "revisions", "joining", "client", "lab", "doctor", "channel", "mirror.datapath"}
-    | {"host", "install", "operations", "console", "apps", "compose", "uploads.names"},
+    | {"host", "install", "operations", "console", "apps", "compose", "libvirt", "uploads.names"},
 }
 """Which packages a package may import besides itself. `client` is the module that speaks the daemon's API."""
 

@@ -185,9 +185,8 @@ def swap(session: Session, module: ModuleArgument, wait: float = 120) -> None:
         _send_module_command(session, module, "swap", "SECOND", wait)
         return
     answer = session.patient(_PROMOTION_S).client().order_module(module, "swap")
-    moved = {
-        name: await_arrival(client, peer_client, name, wait) for name in (module, *local_module.get("moves_with", ()))
-    }
+    names = (module, *local_module.get("moves_with", ()))
+    moved = {name: await_arrival(client, peer_client, name, wait, print_note) for name in names}
     where = f"On {session.node}" if session.node else "Here"
     lines = [f"{name} runs on {data['peer']} now. {where} {condition(data)}" for name, data in moved.items()]
     for name in local_module.get("single_followers", ()):

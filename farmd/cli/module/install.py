@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from farmd.config.module.values import ModuleConfig
     from farmd.findings.finding import Finding
 
-_COMPOSE = "compose"
+_COMPOSE, _VM = "compose", "vm"
 
 SetOption = Annotated[
     list[str] | None, typer.Option("--set", metavar="NAME=VALUE", help="A macro of a .safe package; repeatable")
@@ -49,7 +49,11 @@ AddArgument = Annotated[
 VipOption = Annotated[str, typer.Option("--vip", metavar="ADDRESS", help="Template: its virtual IP")]
 ComposeFolderArgument = Annotated[
     Path | None,
-    typer.Argument(metavar="[DIR]", readable=False, help="Template compose: the folder of the Compose file"),
+    typer.Argument(
+        metavar="[DIR|GUEST]",
+        readable=False,
+        help="Template compose: the folder of the Compose file. Template vm: a guest of libvirt",
+    ),
 ]
 ServiceOption = Annotated[
     list[str] | None,
@@ -238,7 +242,8 @@ def add(
     """Add a module to all nodes, and start it. A database runs on one node at a time.
 
     Templates, such as `nginx`, come with farmd. Without SOURCE, farmctl lists them. `compose DIR` runs the
-    Compose file in DIR as it is: see `farmctl help containers`.
+    Compose file in DIR as it is: see `farmctl help containers`. `vm GUEST` protects a guest of libvirt: see
+    `farmctl help virtual-machine`.
 
     If the module exists, a template adds what it lacks, such as ports and sites, and shows the difference. Your
     settings and files stay, but --affinity changes its rules. A module of mode mirror, or for another application, is
@@ -265,6 +270,12 @@ def add(
     request = replace(request, ack=ack, backup=load_backup_file(backup) if backup else {})
     request = replace(request, uploads=_checked_uploads(uploads or []))
     request = replace(request, wanted=replace(wanted, hosts=tuple(host or ())))
+    if folder is not None and str(source) == _VM:
+        from farmd.libvirt.virsh import Domain
+        from farmd.operations.libvirt_guests import add_guest
+
+        session.follow(add_guest(session, config, Domain(str(folder)), request, terminal_operator(session, yes)))
+        return
     if folder is not None or (str(source) == _COMPOSE and not (source / "module.toml").exists()):
         from farmd.operations.compose.add import add_stack
 

@@ -3,14 +3,16 @@
 
 from __future__ import annotations
 
+import math
 import re
 from dataclasses import replace
 from pathlib import Path as FilePath
 
+from farmd.config import libvirt_guests
 from farmd.config.keys import read_attributes
 from farmd.config.module.check_kinds import CHECK_SYNTAX
 from farmd.config.module.check_names import default_name, full_name, with_short_names
-from farmd.config.module.schema import CheckTable, ModuleFile, OcfTable
+from farmd.config.module.schema import MAX_FALL, CheckTable, ModuleFile, OcfTable
 from farmd.config.module.values import (
     CheckKind,
     CheckPhase,
@@ -109,6 +111,8 @@ def build_check(table: CheckTable, file: ModuleFile) -> ModuleCheck:
     has_application = file.services or not all(agent.routes_vip for agent in file.ocf)
     is_before = table.weight or table.elects or (file.floating and not has_application)
     usual = usual_check(kind, target, table.interval, table.when or (CheckPhase.BEFORE if is_before else None))
+    if file.libvirt and usual.phase is CheckPhase.RUNNING:
+        usual = replace(usual, fall=min(math.ceil(libvirt_guests.PATIENCE_S / usual.interval_s), MAX_FALL))
     attributes = read_attributes(
         table,
         ModuleCheck,

@@ -33,6 +33,7 @@ class CheckKind(StrEnum):
     APPLICATION = "application"
     RELEASE = "release"
     CONTAINERS = "containers"
+    GUEST = "guest"
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,6 +13,7 @@ from pathlib import Path as FilePath
 from farmd.base.errors import ConfigError
 from farmd.config.module.application import with_application
 from farmd.config.module.compose import with_compose
+from farmd.config.module.libvirt import with_libvirt
 from farmd.config.module.proxying import with_haproxy, with_static_server
 from farmd.config.module.values import (
     ModuleConfig,
@@ -39,7 +40,7 @@ def parse_module(text: str, path: FilePath) -> ModuleConfig:
     file = read_shape(ModuleFile, text, path)
     if errors := [*validation_errors(file)]:
         raise config_error(errors, text, path)
-    module = with_compose(with_application(build_module(file, path.parent)))
+    module = with_libvirt(with_compose(with_application(build_module(file, path.parent))))
     return with_haproxy(module) if module.proxy else with_static_server(module)
 
 

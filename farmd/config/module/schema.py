@@ -26,6 +26,7 @@ from farmd.config.farm.schema import (
     ports_value,
 )
 from farmd.config.keys import Key, read_attributes
+from farmd.config.libvirt_guests import LibvirtSettings
 from farmd.config.mirror.reader import MIN_DISK_TIMEOUT_S, MIN_STANDBY_TIMEOUT_S
 from farmd.config.mirror.schema import MAX_DIRECTORIES
 from farmd.config.module.check_kinds import CHECK_SYNTAX
@@ -95,6 +96,7 @@ MAX_HOSTS = 100
 MAX_STATIC = 16
 _ACTIONS = ("restart", "stopstart", "swap", "stop", "wait", "none")
 _AGENT_ACTIONS = tuple(action for action in _ACTIONS if action != "wait")
+MAX_FALL = 100
 _FARM, _LIGHT, _MIRROR = (ModuleMode.FARM,), (ModuleMode.LIGHT,), (ModuleMode.MIRROR,)
 ServiceName = Annotated[str, Field(pattern="^[a-zA-Z0-9._-]+$", max_length=200)]
 _AutoOrManual = Annotated[str, choice(str, ("auto", "manual"))]
@@ -174,8 +176,8 @@ class CheckTable(_TargetKeys):
     """How long a probe may take. Default: `interval`, at most 5 s."""
     rise: Annotated[int, Field(ge=1, le=100)] = 1
     """How many good probes make the check healthy again."""
-    fall: Annotated[int | None, Field(ge=1, le=100)] = None
-    """How many bad probes make it fail. Default: 3; 1 for `process`."""
+    fall: Annotated[int | None, Field(ge=1, le=MAX_FALL)] = None
+    """How many bad probes make it fail. Default: 3; 1 for `process`; for a libvirt guest, those of five minutes."""
     speaks: Annotated[str, choice(str, ("postgresql", "mysql", "redis", "tls")), Key(checks=("tcp",))] = ""
     """With `tcp`: `"postgresql"`, `"mysql"` or `"redis"`, to ask whether that database takes clients. `"tls"` for a
     handshake."""
@@ -420,6 +422,17 @@ class ComposeTable(Table):
         return ComposeSettings(**read_attributes(self, ComposeSettings))
 
 
+class LibvirtTable(Table):
+    """`[libvirt]`: the module runs a guest of libvirt."""
+
+    domain: Annotated[str, Field(pattern="^[^/\\x00-\\x1f]+$", max_length=200)]
+    """The guest's name, as `virsh list` shows it."""
+
+    def value(self) -> LibvirtSettings:
+        """Return the table as a frozen value."""
+        return LibvirtSettings(self.domain)
+
+
 class ModuleFile(Table):
     """`/etc/farmd/modules/NAME/module.toml` describes one module. Change it with `farmctl module edit NAME`. Durations
     are written as `"500ms"`, `"10s"` or `"24h"`.
@@ -503,7 +516,7 @@ class ModuleFile(Table):
     switch over."""
     default_primary: Annotated[str, Key(modes=_MIRROR)] = ""
     """Mode `mirror`: the node that gets the module back, ten seconds after it is in sync again. farmd tries once after
-    each absence."""
+    each absence or drain, but not after a switchover."""
     ack: Annotated[str, choice(str, MODULE_ACKS), Key(modes=_MIRROR)] = MODULE_ACKS[0]
     """Mode `mirror`: [what waits for the standby](../explain/replication.md#what-waits-for-the-standby). With
     `"strict"` each write does; with `"barrier"` only `fsync` and `rename`. It can be changed while the module
@@ -544,6 +557,9 @@ class ModuleFile(Table):
     compose: ComposeTable | None = None
     """The module runs [containers from a Compose file](../how-to/containers.md). That implies its unit, two checks and
     a shared path for its releases."""
+    libvirt: Annotated[LibvirtTable | None, Key(modes=_MIRROR)] = None
+    """Mode `mirror`: the module runs a [virtual machine](../how-to/virtual-machine.md), whose files are in the first of
+    `directories`. That implies its unit and two checks."""
     site: Annotated[SiteTable | None, Key(modes=_FARM)] = None
     """Mode `farm`: the proxy sends the module the requests for its [host names](../how-to/proxy.md#several-sites). The
     module needs no VIP and no rule."""

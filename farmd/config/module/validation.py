@@ -67,6 +67,8 @@ def validation_errors(file: ModuleFile) -> Iterator[ValidationError]:
     yield from _application_errors(file)
     if file.compose and (file.application or file.proxy):
         yield ValidationError(("compose",), "a stack is neither an application nor a proxy", "Make two modules.")
+    if file.libvirt and (file.compose or file.vip):
+        yield ValidationError(("libvirt",), "a guest has neither containers nor a VIP of farmd's", "Make two modules.")
     for i, name in enumerate(file.uploads):
         if not (name.startswith("/") or file.application or file.compose):
             step = f'Write the whole path, such as "/srv/{name}".'

@@ -14,6 +14,7 @@ from enum import StrEnum
 from ipaddress import ip_address
 from pathlib import Path
 
+from farmd.config.libvirt_guests import LibvirtSettings
 from farmd.config.module.check_kinds import CHECK_SYNTAX
 from farmd.config.module.check_kinds import CheckKind as CheckKind
 from farmd.config.module.check_kinds import host_port as host_port
@@ -457,6 +458,7 @@ class ModuleConfig:
     site: SiteSettings | None = None
     application: ApplicationMark | None = None
     compose: ComposeSettings | None = None
+    libvirt: LibvirtSettings | None = None
     proxied_ports: tuple[int, ...] = ()
     """Those to which other modules' proxies send requests. Only known in a cluster: see `proxying`."""
     request_affinity: Affinity = Affinity.CLIENT_IP_PORT
@@ -528,8 +530,8 @@ class ModuleConfig:
 
     @property
     def has_group(self) -> bool:
-        """Whether the module needs a group in the view, to say who serves its clients or runs its single instance."""
-        return bool(self.rules or self.proxied_ports) or self.mode is ModuleMode.LIGHT
+        """Whether the module needs a group in the view, to say who has its clients, its instance or its guest."""
+        return bool(self.rules or self.proxied_ports or self.libvirt) or self.mode is ModuleMode.LIGHT
 
     @property
     def summary(self) -> str:
@@ -537,7 +539,7 @@ class ModuleConfig:
         ports = sorted({rule.name for rule in self.rules})
         where = "on one node at a time" if self.has_one_owner else "on every node"
         serves = f"serves {', '.join(ports)} on {', '.join(map(str, self.vips))}"
-        serves = serves if ports else "has no clients of its own"
+        serves = serves if ports else "has a guest of libvirt" if self.libvirt else "has no clients of its own"
         return f"Runs {where}, {serves}, {len(self.checks)} check{'' if len(self.checks) == 1 else 's'}."
 
     @property
@@ -549,6 +551,11 @@ class ModuleConfig:
     def scripts(self) -> Path:
         """The module's folder `bin`, which holds its scripts."""
         return self.folder / "bin"
+
+
+def guests_on(modules: Iterable[ModuleConfig], node: str) -> list[str]:
+    """Return libvirt's names for the guests of those `modules` that may run on `node`."""
+    return [module.libvirt.domain for module in modules if module.libvirt and module.is_on(node)]
 
 
 def service_checks(services: Iterable[str]) -> tuple[ModuleCheck, ...]:

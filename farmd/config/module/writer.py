@@ -17,6 +17,7 @@ from farmd.config.module.application import without_application
 from farmd.config.module.building import usual_agent_name, usual_check
 from farmd.config.module.check_kinds import CHECK_SYNTAX
 from farmd.config.module.compose import without_compose
+from farmd.config.module.libvirt import without_libvirt
 from farmd.config.module.proxying import without_haproxy, without_static_server
 from farmd.config.module.schema import (
     BackupTable,
@@ -71,7 +72,7 @@ balance = "load"                        # a slow or failing node gets fewer clie
 def render_module(module: ModuleConfig) -> str:
     """Serialize `module` as a module.toml, leaving out the values that are defaults."""
     module = without_haproxy(module) if module.proxy else without_static_server(module)
-    module = without_application(without_compose(module))
+    module = without_application(without_compose(without_libvirt(module)))
     lines = _top_lines(module)
     if module.proxy:
         to = {"to": f"{module.proxy.module}:{module.proxy.port}"} if module.proxy.module else {}
@@ -83,6 +84,8 @@ def render_module(module: ModuleConfig) -> str:
         lines += _table_lines("[application]", {"name": module.application.name})
     if module.compose:
         lines += _table_lines("[compose]", written_keys(ComposeTable, module.compose))
+    if module.libvirt:
+        lines += _table_lines("[libvirt]", {"domain": module.libvirt.domain})
     if module.pair and module.pair.backup:
         lines += _table_lines("[backup]", written_keys(BackupTable, module.pair.backup))
     if module.client_limits is not None:

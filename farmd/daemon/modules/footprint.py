@@ -26,6 +26,7 @@ from farmd.client import module_path
 from farmd.compose.node_files import load_stack
 from farmd.config.mirror.reader import overlap
 from farmd.config.module.values import ModuleConfig
+from farmd.daemon.modules.libvirt_guests import guest_findings
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.state_file import StateFile
@@ -44,6 +45,7 @@ from farmd.findings.finding import Finding, FindingKind, Severity
 from farmd.host import cgroups, containers, datafolders, dpkg, settings_files, systemd, writes
 from farmd.host.net.listeners import listeners
 from farmd.host.writes import WriteScope, WrittenFile
+from farmd.libvirt.node_files import load_state
 from farmd.model.containers import ContainerNeeds
 from farmd.modules import catalogue, memory
 from farmd.modules.outside import EmitWithCause
@@ -80,20 +82,23 @@ class FootprintMonitor(Controller):
         names: tuple[str, str],
         has_standby: Callable[[], bool],
         emit: EmitWithCause,
+        standbys_guests: Sequence[str] = (),
     ) -> None:
         """Set up the checks that the standby has all that the application of `supervisor` depends on.
 
         `names` are this node's and the other node's name. `has_standby` returns whether the other node could take over
-        now.
+        now. `standbys_guests` are the libvirt guests that it may have to run.
         """
         super().__init__(lambda kind, text, data=None: emit(kind, f"would not fail over whole: {text}", text, data))
         self.name = f"footprint of {supervisor.config.name}"
         self._supervisor, self._config, self._nodes = supervisor, supervisor.config, nodes
         self._me, self._peer = names
         self._has_standby = has_standby
+        self._standbys_guests = standbys_guests
         self._written = WrittenFiles(supervisor.first_mark.with_name(memory.WRITTEN), emit)
         self._here: list[Finding] = []
-        self._in_containers: list[Finding] = []
+        self._in_guests: list[Finding] = []
+        """The findings about the module's containers, or about its libvirt guest."""
         self._there: list[Finding] = []
         self._seen: object = None
         """The start time, standby state and listeners at the last full check. A change calls for another check."""
@@ -129,10 +134,11 @@ class FootprintMonitor(Controller):
         """
         if not self._supervisor.machine.serves:
             self._written.stop()
-            self._seen, self._here, self._in_containers, self._there = None, [], [], []
+            self._seen, self._here, self._in_guests, self._there = None, [], [], []
             return StepResult()
         ports = _ports_by_cgroup(self._config)
-        situation = (self._supervisor.since, self._has_standby(), ports)
+        devices = load_state(self._config.name).devices if self._config.libvirt else ""
+        situation = (self._supervisor.since, self._has_standby(), ports, devices)
         is_due = situation != self._seen or time.monotonic() >= self._due_s
         if is_due:
             self._seen, self._due_s = situation, time.monotonic() + _REPAIRED_S
@@ -140,12 +146,12 @@ class FootprintMonitor(Controller):
             self._written.has_news = False
             self._here = await self._check_files_and_ports(ports)
         if is_due:
-            self._in_containers = await self._check_containers()
+            self._in_guests = await (self._check_guest() if self._config.libvirt else self._check_containers())
             self._there = await self._compare_with_standby()
             if not self.findings:
                 self._due_s = time.monotonic() + _AGAIN_S
-        elif self._config.compose and self._in_containers:  # The standby is fetching its images.
-            self._in_containers = await self._check_containers()
+        elif self._config.compose and self._in_guests:  # The standby is fetching its images.
+            self._in_guests = await self._check_containers()
         elif self.findings:
             self._due_s = min(self._due_s, time.monotonic() + _REPAIRED_S)
         return StepResult(self.findings)
@@ -153,7 +159,7 @@ class FootprintMonitor(Controller):
     @property
     def findings(self) -> list[Finding]:
         """The findings of the last checks, errors first."""
-        findings = [*self._here, *self._in_containers, *self._there]
+        findings = [*self._here, *self._in_guests, *self._there]
         return sorted(findings, key=lambda finding: finding.kind.severity is not Severity.ERROR)
 
     async def standby_installation(self) -> InstallationData | None:
@@ -184,6 +190,11 @@ class FootprintMonitor(Controller):
                 FOREIGN_LISTENER(port=ports[number], program=name, **about) for number, name in groups_of_others.items()
             ]
         return findings
+
+    async def _check_guest(self) -> list[Finding]:
+        """Return findings for what would stop the failover of the module's libvirt guest."""
+        standby = self._peer if self._has_standby() else ""
+        return await guest_findings(self._config, self._nodes, standby, self._standbys_guests)
 
     async def _check_containers(self) -> list[Finding]:
         """Return findings for the data that the containers keep outside the mirror, and for the standby's images."""

@@ -160,6 +160,9 @@ class ModuleManager(Controller):
         }
         """By name, the modules that may run on this node."""
         self._link_followers()
+        for supervisor in self.supervisors.values():
+            if supervisor.config.libvirt:
+                supervisor.subscribe(self.shares.wake)
         self.timers = ModuleTimers(config, self.supervisors, engine, nodes, daemon.emit)
         pairs = {module.name: module.pair.nodes for module in config.modules if module.pair is not None}
         for light in (module for module in config.modules if module.priorities):
@@ -512,6 +515,11 @@ class ModuleManager(Controller):
             raise NOT_A_MIRROR_MODULE.error(module=name)
         return self._pairs[name]
 
+    def standby_replica(self, name: str) -> Path | None:
+        """Return where the first directory of the module `name` lies if this node is its ready standby; else None."""
+        pair = self._pairs.get(name)
+        return pair.first_replica if pair and self.standing_of(name) == (ModuleState.SECOND, Readiness.READY) else None
+
     def trial(self, name: str) -> StandbyTrial:
         """Return the controller of the standby drills of the mirror module `name`. Raises Refused if there is none."""
         self.pair(name)
@@ -559,7 +567,8 @@ class ModuleManager(Controller):
         if supervisor.config.timers:
             data["timers"] = self.timers.data_of(supervisor.config.name)
         if (trial := self._trials.get(supervisor.config.name)) is not None:
-            data["trial"] = trial.last
+            if not supervisor.config.libvirt:  # A guest has no drills.
+                data["trial"] = trial.last
             if trial.backups:
                 data["backup"] = trial.backups.data
         pair, name = self._pairs.get(supervisor.config.name), supervisor.config.name

@@ -9,6 +9,7 @@ import time
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
+from pathlib import Path
 
 from farmd.base.errors import DaemonUnreachable, FarmError, Refused
 from farmd.base.net.codec import to_json
@@ -17,6 +18,7 @@ from farmd.client import module_path
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
 from farmd.config.mirror.reader import MirrorConfig, load
+from farmd.config.module.values import guests_on
 from farmd.daemon.mirrors.manager import Mirrors, MirrorsModule
 from farmd.daemon.modules.footprint import FootprintMonitor
 from farmd.daemon.modules.layout import MirrorChange
@@ -61,7 +63,7 @@ from farmd.findings.catalogue.updates import APPLICATION_UPDATING
 from farmd.findings.finding import Finding, event_of
 from farmd.host import datafolders
 from farmd.mirror.connection.agent_calls import NO_OPTIONS, VerbOptions
-from farmd.mirror.datapath.guard_mounts import backing
+from farmd.mirror.datapath.guard_mounts import backing, replica_path
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.cluster.unavailability import Unavailability
 from farmd.model.mirror.agent_status import AgentStatus
@@ -145,7 +147,8 @@ class PrimaryStandby(Controller, Placement):
         )
         self.clients = PairClients(config, supervisor.config.name, self._peer.name, nodes, filter_, self.is_standby)
         names = config.me.name, self._peer.name
-        self.footprint = FootprintMonitor(supervisor, nodes, names, lambda: can_hand_over(self._seen), emit)
+        neighbours = guests_on(config.modules, self._peer.name)
+        self.footprint = FootprintMonitor(supervisor, nodes, names, lambda: can_hand_over(self._seen), emit, neighbours)
         self.update = ApplicationUpdate(supervisor, mirrors.folder(mirror.name), emit)
         self._checkpoint = ApplicationCheckpoint(supervisor.config.services, self.wake)
         self._shall_leave = False
@@ -291,6 +294,16 @@ class PrimaryStandby(Controller, Placement):
     def is_serving(self) -> bool:
         """Whether the application runs here, and is healthy."""
         return bool(self._supervisor.serving)
+
+    @property
+    def runs(self) -> bool:
+        """Whether the application runs here, or is being started or stopped here."""
+        return self._supervisor.machine.runs
+
+    @property
+    def first_replica(self) -> Path:
+        """The path at which root can read this node's replica of the mirror's first directory."""
+        return replica_path(self._mirrors.folder(self._mirror.name), self._mirror.directories[0])
 
     async def backing_directory(self) -> str:
         """Return the path at which the files of the mirror's first directory really lie, below its mounts."""

@@ -145,14 +145,23 @@ class ModuleShares(Controller):
 
         Taking runs as a background task, because it first asks the register, which may be slow.
         """
-        if not intent.serves or not owner_weights(self._config, report, group, serves=True):
+        wants_clients = self._wants_clients(intent.module.name)
+        if not wants_clients or not owner_weights(self._config, report, group, serves=True):
             self.yielded.discard(intent.module.name)
-        if not intent.serves:
+        if not wants_clients:
             await own_group(self._engine, self._config, report, group, False)
         elif group not in self._taking and owner_weights(self._config, report, group, serves=True):
             self._taking.add(group)
             task = self._tasks.start(self._take_clients(group, intent.module.name))
             task.add_done_callback(lambda _: self._taking.remove(group))
+
+    def _wants_clients(self, name: str) -> bool:
+        """Return whether this node should own the group of the mirror module `name`.
+
+        The group opens a guest's fence. A guest needs the network to pass a check, so its health does not count.
+        """
+        intent = self._intents[name]
+        return self._pairs[name].runs if intent.module.libvirt else intent.serves
 
     async def _take_clients(self, group: int, name: str) -> None:
         """Take the clients of the mirror module `name`, unless the register says that the peer has taken over.
@@ -172,9 +181,9 @@ class ModuleShares(Controller):
                     self._config, report, group
                 )
             is_replaced = is_replaced or await self._yields_to_rival(group, name, report)
-            if not is_replaced and self._intents[name].serves:
+            if not is_replaced and self._wants_clients(name):
                 await own_group(self._engine, self._config, report, group, True)
-                if not self._intents[name].serves:  # The module failed meanwhile: give the clients back at once.
+                if not self._wants_clients(name):  # The module failed meanwhile: give the clients back at once.
                     self.wake()
 
     async def _yields_to_rival(self, group: int, name: str, report: EngineReport) -> bool:
@@ -188,7 +197,7 @@ class ModuleShares(Controller):
         if has_none and are_served and name in self.yielded:
             return True  # Do not ask again: the other node's farmd may be restarting.
         are_there = has_none and (name in self.yielded or are_served)
-        if are_there and await self._pairs[name].has_rival() and self._intents[name].serves:
+        if are_there and await self._pairs[name].has_rival() and self._wants_clients(name):
             self.yielded.add(name)
         else:
             self.yielded.discard(name)

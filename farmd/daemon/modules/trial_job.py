@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from farmd.base.phrases import listed
-from farmd.config import stacks
+from farmd.config import libvirt_guests, stacks
 from farmd.config.farm.values import THIS_NODE
 from farmd.config.module.values import CheckKind, CheckPhase, ModuleAction
 from farmd.findings.catalogue.trials import NO_STANDBY_TEST, NO_STANDBY_TEST_OF_GUESTS
@@ -25,6 +25,7 @@ _NEEDS = ("Requires", "BindsTo", "Requisite")
 _DEPENDENCIES = (*_NEEDS, "Wants", "After")
 _SHOWN = (*_DEPENDENCIES, "Id", "FragmentPath", "DropInPaths", "ActiveState", "Triggers", "TriggeredBy", "ExecStart")
 _RUNS_GUESTS = re.compile(r"[/ =]((podman|docker)(-compose)?|nerdctl|k3s|lxc-start|systemd-nspawn|virsh|qemu-\S+) ")
+_GUEST_UNITS = ("farm-vm@", stacks.UNIT_PREFIX, libvirt_guests.UNIT_PREFIX)
 _ASK_S = 30.0
 
 _Properties = dict[str, list[str]]
@@ -74,7 +75,7 @@ async def _application(supervisor: ModuleSupervisor, reached: Callable[[str], st
     services = [await _properties(unit) for unit in names]
     units = await _with_dependencies(services)
     for name, unit in units.items():
-        if _RUNS_GUESTS.search(" ".join(unit["ExecStart"])) or name.startswith(("farm-vm@", stacks.UNIT_PREFIX)):
+        if _RUNS_GUESTS.search(" ".join(unit["ExecStart"])) or name.startswith(_GUEST_UNITS):
             raise NO_STANDBY_TEST_OF_GUESTS.error(unit=name, **about)
     absent = [
         needed for unit in units.values() for key in _NEEDS for needed in _programs(unit[key]) if needed not in units

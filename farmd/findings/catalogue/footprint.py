@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Findings about what an application has on its primary and lacks on its standby."""
 
+from farmd.findings.catalogue.libvirt_guests import GUEST_UNPROTECTED, STANDBY_CANNOT_RUN_GUEST
 from farmd.findings.catalogue.modules import DATA_NOT_MIRRORED
 from farmd.findings.catalogue.stacks import IMAGE_MISSING
 from farmd.findings.finding import Severity, error, refusal, warning
@@ -89,7 +90,7 @@ LOSES_DATA = (DATA_NOT_MIRRORED, LINKED_WRITES_NOT_MIRRORED, CONTAINER_DATA_NOT_
 """With one of these errors, a module that moves leaves data behind."""
 WRITES_OUTSIDE = (WRITES_NOT_MIRRORED, CONTAINER_DATA_NOT_MIRRORED)
 """With one of these no drill passes, even if it is only a warning: the application may start well without its data."""
-STOPS_DRAIN = (*LOSES_DATA, IMAGE_MISSING)
+STOPS_DRAIN = (*LOSES_DATA, IMAGE_MISSING, GUEST_UNPROTECTED, STANDBY_CANNOT_RUN_GUEST)
 STANDBY_LACKS = (*STOPS_DRAIN, STANDBY_SETTINGS_DIFFER)
 
 STANDBY_LACKS_FILES = refusal("standby-lacks-files", "{action}", "{cause}", "{remedy}", runbook="switchover-refused")

@@ -21,8 +21,6 @@ from farmd.compose.stack import Stack
 from farmd.config import stacks
 from farmd.config.app.value_types import is_app_name
 from farmd.config.module.extend import with_affinity, with_data_settings, with_uploads
-from farmd.config.module.folder import load_modules
-from farmd.config.module.values import MIRROR_PORT
 from farmd.findings.catalogue import stacks as findings
 from farmd.findings.catalogue.upload_folders import UPLOADS_NOT_MOUNTED
 from farmd.findings.catalogue.usage import VIP_AMBIGUOUS, VIP_MISSING
@@ -33,9 +31,9 @@ from farmd.operations.change import patient_client
 from farmd.operations.clients import Clients
 from farmd.operations.compose import release
 from farmd.operations.compose.deploy import KIND_NAME, StackOrder
-from farmd.operations.module_add import NewModule
+from farmd.operations.module_add import NewModule, plan_mirror
 from farmd.operations.module_change import refuse_other_edits
-from farmd.operations.operator import Operator, plan_with_open_port
+from farmd.operations.operator import Operator
 from farmd.operations.progress import Progress, Steps, warnings_of
 
 _HTTPS_PORT = 443
@@ -64,7 +62,7 @@ def add_stack(
     refuse_other_edits(cluster, config, name)
     release.refuse_obstacles(stack, name, texts, [vip])
     _refuse_unknown_uploads(stack, new.uploads)
-    mirror = _plan_mirror(cluster, config, wanted.other, operator) if wanted.other else {}
+    mirror = plan_mirror(cluster, config, wanted.other, operator)[0] if wanted.other else {}
     release.require_nodes(cluster, project.engine.name, stack, [wanted.other] if wanted.other else ())
     stack = yield from release.with_images(project, stack, None, is_first=True)
     release.refuse_obstacles(stack, name, texts, [vip])  # Now with the ports and volumes of the images.
@@ -143,15 +141,6 @@ def _module_name(given: str, project: str, picked: Sequence[str]) -> str:
         step = "With --name, give it up to 24 small letters, digits and dashes that begin with a letter"
         raise findings.STACK_USAGE.error(subject=printable(name), cause="a stack cannot have this name", step=step)
     return name
-
-
-def _plan_mirror(cluster: Clients, config: Path, other: str, operator: Operator) -> dict[str, object]:
-    """Return the keys of a new mirror between this node and `other`. Raises FarmError if it could not start."""
-    taken = {module.pair.port for module in load_modules(config) if module.pair} | set(listening_ports())
-    port = next(port for port in range(MIRROR_PORT, 65536) if port not in taken)
-    answer = plan_with_open_port(operator, lambda: patient_client(cluster).examine_mirror([], other, port))
-    operator.offer_mirror_port([answer.node, other], port)
-    return {"nodes": [answer.node, other], "mirror_port": port}
 
 
 def _site_port(name: str, stack: Stack, texts: Mapping[str, str], given: Sequence[str]) -> int:

@@ -1,0 +1,128 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Prepares this node for its libvirt guests, finds what would stop their failover, and clears up after a removal."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import cast
+
+from farmd.base.errors import FarmError, reason_and_file
+from farmd.base.net.codec import to_json
+from farmd.config.farm.values import FarmConfig
+from farmd.config.libvirt_guests import DEFINITION_FILE
+from farmd.config.module.values import ModuleConfig
+from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
+from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.daemon.runtime.routes import ApiRoute
+from farmd.findings.catalogue import libvirt_guests as findings
+from farmd.findings.finding import Finding
+from farmd.host import systemd, writes
+from farmd.libvirt import definition, needs, node_files
+from farmd.libvirt.domain_xml import DomainXml
+from farmd.libvirt.virsh import Domain
+from farmd.model.cluster.nodes import Role
+from farmd.model.libvirt_needs import GuestNeeds, GuestObstaclesData
+from farmd.model.runtime.callers import AccessRole
+
+_COMPARE_S = 60.0
+"""So often a standby looks for an edit in its own libvirt. A change in the replica is seen at the next step."""
+_ASK_S = 20.0
+
+
+class LibvirtGuests(Controller):
+    """Looks after the modules with a `[libvirt]` table. farmd restarts when those change."""
+
+    name = "guests"
+    every_s = 2.0
+
+    def __init__(self, config: FarmConfig, standby_replica: Callable[[str], Path | None], emit: EmitEvent) -> None:
+        """`standby_replica` returns where a module's first directory lies if this node is its standby, or else None."""
+        super().__init__(emit)
+        self.routes = (
+            ApiRoute("/v1/guest-needs", "GuestNeeds", _obstacles, "POST", AccessRole.ADMIN, is_command=False),
+        )
+        self._config = config
+        self._me = config.me.name
+        self._standby_replica = standby_replica
+        modules = config.modules if config.me.role is Role.NODE else ()
+        self._modules = [module for module in modules if module.libvirt and module.is_on(self._me)]
+        self._taken: dict[str, tuple[int, int]] = {}
+        """By module, when its definition was written, and the period in which this standby has last taken it."""
+
+    async def step(self) -> StepResult:
+        """Write each guest's settings, define the guests of which this node is the standby, and forget former ones."""
+        if not systemd.present():
+            return StepResult(again_s=UNTIL_WOKEN)
+        found = []
+        for task in (self._write_settings, self._follow_primary):  # A guest's fence waits for its settings.
+            for module in self._modules:
+                try:
+                    await asyncio.to_thread(task, module)
+                except OSError as error:
+                    cause = reason_and_file(error)
+                    found.append(findings.GUEST_NOT_DEFINED(module=module.name, node=self._me, cause=cause))
+        recorded = await asyncio.to_thread(definition.recorded_modules)
+        for name in sorted(recorded - {module.name for module in self._modules}):
+            try:
+                await asyncio.to_thread(definition.forget, name)
+            except OSError as error:
+                found.append(findings.GUEST_LEFT_OVER(guest=name, node=self._me, cause=reason_and_file(error)))
+        return StepResult(found, again_s=None if self._modules or found else UNTIL_WOKEN)
+
+    def _write_settings(self, module: ModuleConfig) -> None:
+        """Tell the unit of `module` what the configuration says, once its group is in force. Raises OSError."""
+        assert module.libvirt is not None
+        assert module.pair is not None
+        for group in self._config.groups:
+            if group.name == module.name:
+                places = (module.libvirt.domain, module.pair.directories[0], self._me)
+                settings = node_files.GuestSettings(*places, group.index, str(self._config.pin_dir))
+                if node_files.load_settings(module.name) != settings:
+                    node_files.write_value(settings, node_files.settings_file(module.name))
+
+    def _follow_primary(self, module: ModuleConfig) -> None:
+        """Define the guest of `module` as its replica has it, if this node is the standby. Raises OSError."""
+        assert module.libvirt is not None
+        replica = self._standby_replica(module.name)
+        if replica is None or not (replica / DEFINITION_FILE).exists():
+            self._taken.pop(module.name, None)
+            return
+        version = ((replica / DEFINITION_FILE).stat().st_mtime_ns, int(time.monotonic() / _COMPARE_S))
+        if self._taken.get(module.name) != version:
+            definition.GuestDefinition(module.name, Domain(module.libvirt.domain), replica).take_as_standby()
+            self._taken[module.name] = version
+
+
+async def guest_findings(
+    module: ModuleConfig, nodes: ClusterNodes, standby: str, neighbours: Sequence[str]
+) -> list[Finding]:
+    """Return what would stop the failover of the guest that `module` runs here. `standby` is "" while there is none.
+
+    `neighbours` are all guests that the standby may have to run. What libvirt or the standby does not say is left out.
+    """
+    assert module.libvirt is not None
+    assert module.pair is not None
+    directories, found = module.pair.directories, list[Finding]()
+    with suppress(OSError, FarmError):
+        definitions = await asyncio.to_thread(needs.definitions_of, Domain(module.libvirt.domain))
+        for obstacle in needs.own_obstacles(definitions, directories):
+            found.append(findings.GUEST_UNPROTECTED(module=module.name, **obstacle))
+        memory_bytes = DomainXml(definitions[0]).memory_bytes
+        for obstacle in await asyncio.to_thread(needs.room_obstacles, directories[0], memory_bytes):
+            found.append(findings.GUEST_WOULD_REBOOT(module=module.name, **obstacle))
+        if standby:
+            wanted = await asyncio.to_thread(needs.needs_of, definitions, directories, neighbours)
+            answer = await nodes.call(standby, "POST", "/v1/guest-needs", to_json(wanted), within_s=_ASK_S)
+            for obstacle in answer.data["obstacles"]:
+                found.append(findings.STANDBY_CANNOT_RUN_GUEST(module=module.name, node=standby, **obstacle))
+    return found
+
+
+async def _obstacles(body: GuestNeeds) -> GuestObstaclesData:
+    """Return why this node could not run a guest."""
+    return cast(GuestObstaclesData, await writes.ask("farmd.libvirt", "examine", json.dumps(to_json(body))))

@@ -1,0 +1,138 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Finds what would stop a guest's failover: in its definition, and on the node that would take it over."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import socket
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path, PurePath
+from xml.etree import ElementTree
+
+from farmd.base.errors import reason
+from farmd.base.phrases import in_bytes, listed
+from farmd.libvirt import virsh
+from farmd.libvirt.domain_xml import DomainXml
+from farmd.libvirt.virsh import Domain
+from farmd.model.libvirt_needs import GuestNeeds, GuestObstacle
+
+_HOST_BYTES = 512 << 20
+"""The memory that a node needs beside its guests."""
+_OBJECTS = (
+    ("secret", ".//encryption/secret", "uuid", "secret-dumpxml"),
+    ("secret", "devices/tpm/backend/encryption", "secret", "secret-dumpxml"),
+    ("network filter", "devices/interface/filterref", "filter", "nwfilter-dumpxml"),
+)
+"""What a definition may refer to: its word, its XPath and attribute, and the virsh command that knows it."""
+
+
+def definitions_of(domain: Domain) -> list[str]:
+    """Return the XML of `domain` as it runs, and then that for its next boot if that differs."""
+    return list(dict.fromkeys((domain.running_definition(), domain.definition())))
+
+
+def needs_of(definitions: Sequence[str], directories: Sequence[str], neighbours: Sequence[str]) -> GuestNeeds:
+    """Return what this node's guest with the `definitions` and the mirrored `directories` needs of its standby."""
+    guest = DomainXml(definitions[0])
+    processor = guest.processor()
+    if guest.has_hosts_processor:
+        model = ElementTree.fromstring(virsh.virsh(*_capabilities_command(guest))).find("cpu/mode[@name='host-model']")
+        if model is not None and model.find("model") is not None:
+            model.tag, model.attrib = "cpu", {"mode": "custom", "match": "exact"}
+            processor = ElementTree.tostring(model, "unicode")
+    return GuestNeeds(list(definitions), processor, list(directories), list(neighbours))
+
+
+def own_obstacles(definitions: Sequence[str], directories: Sequence[str] = ()) -> list[GuestObstacle]:
+    """Return what keeps the guest with the `definitions` from any other node. `directories` are mirrored."""
+    obstacles: list[GuestObstacle] = []
+    for guest in map(DomainXml, definitions):
+        obstacles += guest.obstacles()
+        obstacles += guest.unmirrored(directories) if directories else ()
+    return _distinct(obstacles)
+
+
+def node_obstacles(needs: GuestNeeds) -> list[GuestObstacle]:
+    """Return why this node could not run the guest that has these `needs`."""
+    if not virsh.is_installed():
+        return [GuestObstacle(cause="it lacks libvirt", step="Install libvirt and QEMU there")]
+    guests = list(map(DomainXml, needs.definitions))
+    try:
+        known = virsh.domain_names()
+        obstacles = [obstacle for guest in guests for obstacle in _lacks(guest, needs.own_paths)]
+        obstacles += _machine_obstacles(guests, needs.processor)
+        obstacles += _memory_obstacles(guests, set(known).intersection(needs.neighbours))
+    except OSError as error:
+        return [GuestObstacle(cause=f"its libvirt does not answer: {reason(error)}", step="See libvirt's journal")]
+    if needs.new_folder:
+        obstacles += room_obstacles(needs.new_folder, needs.new_bytes)
+        if guests[0].name in known:
+            step = "Rename that guest with `virsh domrename`, or undefine it"
+            obstacles.append(GuestObstacle(cause=f"it has a guest {guests[0].name} already", step=step))
+    return _distinct(obstacles)
+
+
+def room_obstacles(folder: str, needed_bytes: int) -> list[GuestObstacle]:
+    """Return an obstacle if the disk that has `folder`, or would get it, has less than `needed_bytes` free."""
+    existing = next(path for path in (Path(folder), *Path(folder).parents) if path.exists())
+    if (free_bytes := shutil.disk_usage(existing).free) >= needed_bytes:
+        return []
+    cause = f"{folder} needs {in_bytes(needed_bytes)}, and its disk has {in_bytes(free_bytes)} free"
+    return [GuestObstacle(cause=cause, step="Make room")]
+
+
+def _lacks(guest: DomainXml, own_paths: Sequence[str]) -> Iterator[GuestObstacle]:
+    """Yield the files, bridges and libvirt's objects that `guest` uses, and that this node lacks."""
+    for path in guest.read_paths():
+        if not (os.path.exists(path) or any(map(PurePath(path).is_relative_to, own_paths))):
+            yield GuestObstacle(cause=f"it lacks {path}", step="Install or copy that file there, or eject the medium")
+    interfaces = {name for _, name in socket.if_nameindex()}
+    for source in guest.root.iterfind("devices/interface/source"):
+        if network := source.get("network"):
+            if network not in virsh.virsh("net-list", "--name").splitlines():
+                step = "Define it there, and run `virsh net-start` and `virsh net-autostart`"
+                yield GuestObstacle(cause=f"libvirt's network {network} is not active there", step=step)
+        elif (bridge := source.get("bridge")) and bridge not in interfaces:
+            yield GuestObstacle(cause=f"it lacks the bridge {bridge}", step="Make that bridge there, on the same LAN")
+    for word, place, attribute, command in _OBJECTS:
+        for name in guest.values(place, attribute):
+            if virsh.attempt(command, "--", name).status:
+                yield GuestObstacle(cause=f"it lacks the {word} {name}", step="Define it there with virsh")
+
+
+def _machine_obstacles(guests: Sequence[DomainXml], processor: str) -> Iterator[GuestObstacle]:
+    """Yield an obstacle if this node's QEMU lacks the machine type of one of `guests`, or the `processor`."""
+    for guest in guests:
+        if (end := virsh.attempt(*_capabilities_command(guest))).status:
+            step = "Install the same QEMU on both nodes, and turn virtualization on in the firmware"
+            yield GuestObstacle(cause=f"its QEMU cannot make the guest's machine: {virsh.cause_of(end)}", step=step)
+            return
+    options = _capabilities_command(guests[0])[1:]
+    if processor and virsh.attempt("hypervisor-cpu-compare", "/dev/stdin", "--error", *options, text=processor).status:
+        step = "Give the guest a <cpu> that both nodes have: `virsh hypervisor-cpu-baseline` finds it"
+        yield GuestObstacle(cause="its processor lacks features that the guest has", step=step)
+
+
+def _memory_obstacles(guests: Sequence[DomainXml], neighbours: Iterable[str]) -> Iterator[GuestObstacle]:
+    """Yield an obstacle unless this node's memory holds the guest, its `neighbours`, and all guests that run here."""
+    others = sorted({*neighbours, *virsh.domain_names(only_running=True)} - {guests[0].name})
+    needed_bytes = _HOST_BYTES + max(guest.memory_bytes for guest in guests)
+    needed_bytes += sum(DomainXml(Domain(name).running_definition()).memory_bytes for name in others)
+    if (total_bytes := os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")) < needed_bytes:
+        names = listed([guests[0].name, *others])
+        cause = f"it has {in_bytes(total_bytes)} of memory, and needs {in_bytes(needed_bytes)} to run {names}"
+        yield GuestObstacle(cause=cause, step="Give the guests less memory, or the node more")
+
+
+def _capabilities_command(guest: DomainXml) -> list[str]:
+    """Return the virsh command that describes what this node can do for a guest of the kind of `guest`."""
+    words = ["domcapabilities", f"--virttype={guest.root.get('type')}"]
+    for attribute in ("arch", "machine"):
+        words += [f"--{attribute}={value}" for value in guest.values("os/type", attribute)]
+    return words
+
+
+def _distinct(obstacles: Iterable[GuestObstacle]) -> list[GuestObstacle]:
+    """Return `obstacles` without repeats."""
+    return list({obstacle["cause"]: obstacle for obstacle in obstacles}.values())
