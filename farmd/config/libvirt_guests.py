@@ -10,8 +10,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 UNIT_PREFIX = "farm-libvirt@"
-CHECK_RESOURCE = "guest.power"
-"""The check that fails while a guest rests: it is shut down or paused on purpose, or fenced."""
 PATIENCE_S = 300.0
 """By default, a guest's other checks must fail for this long. A guest answers nothing while it reboots or updates."""
 

@@ -17,6 +17,7 @@ from farmd.findings.catalogue.network import VIP_CLAIMED
 from farmd.findings.finding import Finding
 from farmd.model.cluster.nodes import SILENT, MemberState, Role
 from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.libvirt_needs import GUEST_CHECK
 from farmd.model.upload_folders import UPLOADS_CONDITION
 
 if TYPE_CHECKING:
@@ -150,11 +151,19 @@ def _runs(name: str, member: MemberData, view: FarmStatus, own: FarmStatus | Non
         return False
     if any(problem.get("module") == name and _has_ended(problem) for problem in own["problems"]):
         return False
-    # After a restart of farmd, a module is ready but not `serving` until its first check has ended.
     for module in own.get("modules", ()):
         if module["name"] == name:
-            return module["state"] in ("UP", "PRIM", "ALONE") and (module["serving"] or module["readiness"] == "Ready")
+            return module["state"] in ("UP", "PRIM", "ALONE") and (module["serving"] or _may_be_unchecked(module))
     return bool(share)
+
+
+def _may_be_unchecked(module: ModuleData) -> bool:
+    """Return whether `module` may serve though it does not say so, as after farmd's restart until its first check.
+
+    The view shows when a module with clients fails its checks. A guest keeps its group even then.
+    """
+    states = {check["resource"]: check["state"] for check in module["checks"]}
+    return module["readiness"] == "Ready" and (GUEST_CHECK not in states or "init" in states.values())
 
 
 def _has_ended(problem: ProblemData) -> bool:

@@ -1,10 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a libvirt guest needs of a node, and the node's answer."""
+"""What a libvirt guest needs of a node, the node's answer, and the name of the guest's check."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from typing import TypedDict
+
+GUEST_CHECK = "guest.power"
+"""The check that fails while a guest rests: it is shut down or paused on purpose, or fenced."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,10 +21,10 @@ from farmd.base.phrases import state_word
 from farmd.base.waiting import is_set_within
 from farmd.checks.probe import CheckSymptom
 from farmd.compat.sentences import has_failed_too_often
-from farmd.config import libvirt_guests
 from farmd.config.module.values import BootPolicy, CheckKind, ModuleAction, ModuleConfig, ModuleMode
 from farmd.findings.catalogue.operations import CHECKS_DO_NOT_ACT, STOPPED_MODULE_NOT_RESTARTED
 from farmd.host.cgroups import ControlGroup
+from farmd.model.libvirt_needs import GUEST_CHECK
 from farmd.model.runtime.events import ModuleEventType
 from farmd.model.runtime.resources import ResourceState
 from farmd.modules import memory
@@ -610,7 +610,7 @@ class ModuleSupervisor:
         """
         self.awaits_turn = False
         has_rested = self._guest_rests
-        self._guest_rests = self.checks.states().get(libvirt_guests.CHECK_RESOURCE) is ResourceState.DOWN
+        self._guest_rests = self.checks.states().get(GUEST_CHECK) is ResourceState.DOWN
         if has_rested and not self._guest_rests and self.machine.serves:
             self._begin_checks_anew()
         is_left_alone = self.is_paused or self._is_rolled or self._planned_restarts or self._guest_rests

@@ -252,7 +252,8 @@ def test_a_check_notices_a_hung_guest_but_a_shutdown_is_not_fought(lab):
 
     assert GUEST.say(lab, "off") == boot
     time.sleep(30)  # Longer than the check needs to fail.
-    assert "stays off until `virsh start win`" in refused(lab, "node1", "status")
+    text = refused(lab, "node1", "status")
+    assert ("stays off until `virsh start win`" in text, "win down" in text) == (True, True), text
     lose_power(lab, "node1")
     wait_state(lab, "node2", "ALONE (Ready)", name="win")
     assert sh(lab, "node2", "virsh domstate win").strip() == "shut off"

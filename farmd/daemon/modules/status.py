@@ -43,6 +43,7 @@ from farmd.findings.catalogue.trials import STANDBY_NOT_TRIED, STANDBY_WOULD_NOT
 from farmd.findings.finding import Finding
 from farmd.findings.trials import failure_of
 from farmd.model.answers import ApplicationPart, CheckData, DecisionData, EventData, ModuleData, TrialData
+from farmd.model.libvirt_needs import GUEST_CHECK
 from farmd.model.runtime.resources import ResourceState
 from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.supervisor import ModuleSupervisor
@@ -204,7 +205,8 @@ def _not_serving(module: ModuleData) -> Finding:
     if (state, readiness) == (ModuleState.WAIT, Readiness.TRANSIENT) and module["services"]:
         return MODULE_STARTING(module=name, cause=cause, unit=module["services"][0])
     is_started = readiness == Readiness.READY or any(check["state"] == "init" for check in checks)
-    should_serve = state in (ModuleState.PRIM, ModuleState.ALONE) and is_started and module["vips"]
+    has_clients = module["vips"] or any(check["resource"] == GUEST_CHECK for check in checks)
+    should_serve = state in (ModuleState.PRIM, ModuleState.ALONE) and is_started and has_clients
     return (PRIMARY_NOT_SERVING if should_serve else MODULE_NOT_SERVING)(module=name, cause=cause)
 
 
