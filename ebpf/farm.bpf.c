@@ -63,7 +63,7 @@ static __always_inline enum farm_reason decide(frame_context *ctx, __u8 state, c
 	if (state & FARM_FRESH && farm_is_unanswered(ctx, &copy, place, state & FARM_BEREFT, act))
 		return FARM_ACCEPT_FRESH_NEW;
 	if (act && claim == NO_CLAIM && p->segment == FOLLOWING)
-		farm_note_connection(ctx, FARM_SHARED_CONNECTION);
+		farm_note_connection(ctx, FARM_SHARED_CONNECTION, flow_of(ctx));
 	if (state & FARM_OWN)
 		return FARM_DROP_FRESH_UNKNOWN;
 	if (claim == SOCKET_CLAIM)
@@ -92,7 +92,7 @@ static __always_inline struct farm_outcome classify_bucket(frame_context *ctx, c
 		segment = FOLLOWING; // also of a UDP session
 	if (entry == ACT && (p->segment == FOLLOWING || (p->segment == OPENING && result.reason >= FARM_FIRST_DROP)))
 		watch_segment(ctx, group, t->rules[rule & RULE_MASK].fenced, bucket, p->client_port,
-			      p->segment == OPENING);
+			      p->segment == OPENING, flow_of(ctx));
 	if (result.reason < FARM_FIRST_ANSWER && farm_is_blocked(p->client.words[0], p->client.words[1]))
 		return outcome(FARM_DROP_BLOCKED, rule);
 	if (!(state & FARM_SEND_ON) || result.reason < FARM_FIRST_DROP || result.reason == FARM_DROP_FRAGMENT_UNKNOWN ||

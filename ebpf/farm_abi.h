@@ -263,7 +263,7 @@ struct farm_session {
 
 // A SYN that was dropped because its bucket is another node's.
 struct farm_syn {
-	__u64 at_ns; // CLOCK_BOOTTIME; 0 while it is being written
+	__u64 at_ns; // CLOCK_BOOTTIME, early by less than a tick; 0 while it is being written
 	__u64 flow;  // the client's address, and both ports
 	__u32 ifindex;
 	__u32 place; // group * FARM_BUCKETS + bucket
@@ -278,7 +278,8 @@ struct farm_syn {
 // A ring: the newest is at next - 1.
 struct farm_syns {
 	__u64 next;
-	__u64 unused[15]; // CPUs write `next` all the time: the slots have cache lines of their own
+	__u64 jiffy, jiffy_ns; // the last tick that had a SYN, and CLOCK_BOOTTIME at its first
+	__u64 unused[13];      // CPUs write `next` all the time: the slots have cache lines of their own
 	struct farm_syn slots[FARM_SYN_SLOTS];
 };
 
@@ -296,7 +297,10 @@ enum farm_connection_kind {
 struct farm_connection {
 	__u64 flow; // both ends as one number
 	struct farm_address client;
-	struct farm_address vip;
+	union {
+		struct farm_address vip;
+		__u32 last_sequence; // once it is over: the number of the client's FIN or RST
+	};
 	__u16 client_port; // as they lie in the packet
 	__u16 vip_port;
 	__u32 is_open; // enum farm_connection_kind; 0: it is over

@@ -24,33 +24,60 @@ enum fence_constant {
 	CONNECTIONS_MASK = FARM_CONNECTIONS - 1,
 	CONNECTION_PROBES = 4,
 	CGROUP_LEVELS = 16,
+	NEAR_BYTES = 1 << 17,	     // more than a last segment has
 	LOOPBACK = 1,		     // the index of lo in every network namespace
 	PROBE_SEQUENCE = 0x6661726d, // of the SYN of each probe: farmd/host/frames/client_probe.py
 };
 
-// Returns the frame's connection as one number: the client's address and both ports, hashed for IPv6. Returns 0 if the
-// ports cannot be read.
+// Returns a connection as one number: the `client` address in an IP header and both ports, hashed for IPv6.
+static __always_inline __u64 flow_number(const void *client, const struct tcphdr *tcp, int ipv6)
+{
+	const __u64 *words = client;
+
+	if (!ipv6)
+		return (__u64)load_32(client) << 32 | load_32(tcp);
+	return (words[0] * 0x9e3779b97f4a7c15ULL ^ words[1]) * 0xbf58476d1ce4e5b9ULL + load_32(tcp);
+}
+
+// Returns the flow_number() of any frame; 0 if its ports cannot be read.
 static __always_inline __u64 flow_of(frame_context *ctx)
 {
 	void *end = (void *)(long)ctx->data_end;
-	const __u64 *client;
 	struct tcphdr *tcp;
 	__be16 type;
-	__u8 *at = after_ethernet((void *)(long)ctx->data, end, &type);
+	void *at = after_ethernet((void *)(long)ctx->data, end, &type);
 
 	tcp = at ? transport_of(at, type, end) : NULL;
 	if (!tcp)
 		return 0;
 	if (type == bpf_htons(ETH_P_IP))
-		return (__u64)load_32(at + 12) << 32 | load_32(tcp);
-	client = (void *)(at + 8);
-	return (client[0] * 0x9e3779b97f4a7c15ULL ^ client[1]) * 0xbf58476d1ce4e5b9ULL + load_32(tcp);
+		return flow_number(&((struct iphdr *)at)->saddr, tcp, 0);
+	return flow_number(&((struct ipv6hdr *)at)->saddr, tcp, 1);
+}
+
+// Returns the index of the first slot that a connection may have.
+static __always_inline __u64 flow_home(__u64 flow)
+{
+	return flow * 0x9e3779b97f4a7c15ULL >> 40;
+}
+
+// Returns the slot that has this connection, open or ended; NULL if there is none.
+static __always_inline struct farm_connection *find_connection(__u64 flow)
+{
+#pragma unroll
+	for (int i = 0; i < CONNECTION_PROBES; i++) {
+		struct farm_connection *slot = &farm_connections.slots[(flow_home(flow) + i) & CONNECTIONS_MASK];
+
+		if (slot->flow == flow)
+			return slot;
+	}
+	return NULL;
 }
 
 // Returns the slot for a connection: its own, else a free one, else one whose connection is then forgotten.
 static __always_inline struct farm_connection *connection_slot(__u64 flow)
 {
-	__u64 home = flow * 0x9e3779b97f4a7c15ULL >> 40;
+	__u64 home = flow_home(flow);
 	struct farm_connection *free = NULL, *spare = &farm_connections.slots[home & CONNECTIONS_MASK], *slot;
 
 	for (int i = 0; i < CONNECTION_PROBES; i++) {
@@ -67,9 +94,8 @@ static __always_inline struct farm_connection *connection_slot(__u64 flow)
 
 // Remembers the connection of a segment that another node takes, until the client ends it. `kind`: an enum
 // farm_connection_kind.
-__noinline int farm_note_connection(frame_context *ctx, __u32 kind)
+__noinline int farm_note_connection(frame_context *ctx, __u32 kind, __u64 flow)
 {
-	__u64 flow = flow_of(ctx);
 	void *end = (void *)(long)ctx->data_end;
 	struct farm_connection *slot;
 	struct ipv6hdr *ipv6;
@@ -87,8 +113,10 @@ __noinline int farm_note_connection(frame_context *ctx, __u32 kind)
 		return 0;
 	slot = connection_slot(flow);
 	if (tcp_flags(tcp) & (TCP_RST | TCP_FIN)) {
-		if (slot->flow == flow)
-			slot->is_open = 0;
+		if (slot->flow == flow) {
+			*(volatile __u32 *)&slot->is_open = 0;
+			slot->last_sequence = bpf_ntohl(tcp->seq);
+		}
 		return 0;
 	}
 	if (slot->flow == flow && slot->is_open == kind)
@@ -96,10 +124,8 @@ __noinline int farm_note_connection(frame_context *ctx, __u32 kind)
 	if (kind == FARM_SHARED_CONNECTION) {
 		if (slot->is_open == FARM_FENCED_CONNECTION)
 			return 0;
-		// Neither SYNs nor the ACKs behind a FIN may fill the table. A SYN only lets its ports count again.
-		if (is_opening(tcp) && slot->flow == flow)
-			slot->flow = 0;
-		if (is_opening(tcp) || slot->flow == flow)
+		// An ACK behind a FIN must not fill the table. A new connection from the same port has other numbers.
+		if (slot->flow == flow && bpf_ntohl(tcp->seq) - slot->last_sequence + NEAR_BYTES < 2 * NEAR_BYTES)
 			return 0;
 	}
 	slot->is_open = 0; // the daemon (farmd/filter/fence.py) may read now, and skips a slot that is not open
@@ -119,10 +145,17 @@ __noinline int farm_note_connection(frame_context *ctx, __u32 kind)
 
 // Remembers a connection of an unfenced group that another node serves. A client that only receives would not notice
 // that its node has failed. It has sent bare ACKs, so requests need not be looked at.
-static __always_inline void watch_receiver(frame_context *ctx, const struct tcphdr *tcp)
+// SYNs must not fill the table.
+static __always_inline void watch_receiver(frame_context *ctx, const struct tcphdr *tcp, __u64 flow)
 {
-	if (tcp_flags(tcp) != (TCP_ACK | TCP_PSH))
-		farm_note_connection(ctx, FARM_SHARED_CONNECTION);
+	__u8 flags = tcp_flags(tcp);
+	struct farm_connection *slot;
+
+	if (flags == (TCP_ACK | TCP_PSH) || is_opening(tcp))
+		return;
+	slot = find_connection(flow);
+	if (!slot || !slot->is_open || flags & (TCP_RST | TCP_FIN))
+		farm_note_connection(ctx, FARM_SHARED_CONNECTION, flow);
 }
 
 // Returns whether the control group `id` is fenced. Not inline: the verifier then walks this loop once, and not once

@@ -30,11 +30,15 @@ __noinline __u32 farm_send_on(frame_context *ctx, __u32 group, __u32 bucket, __u
 
 // Records what a takeover will need of a TCP segment that this node does not serve.
 static __always_inline void watch_plain(frame_context *ctx, enum entry entry, const struct farm_rule *rule,
-					__u32 bucket, const struct tcphdr *tcp, __u8 protocol)
+					__u32 bucket, const struct tcphdr *tcp, __u8 protocol, int ipv6)
 {
 	if (entry == ACT && protocol == IPPROTO_TCP) {
-		watch_segment(ctx, rule->group, rule->fenced, bucket, tcp->source, is_opening(tcp));
-		watch_receiver(ctx, tcp);
+		// The two addresses are the end of an IP header without options.
+		__u64 flow =
+		    flow_number((void *)tcp - 2 * (ipv6 ? sizeof(struct in6_addr) : sizeof(__be32)), tcp, ipv6);
+
+		watch_segment(ctx, rule->group, rule->fenced, bucket, tcp->source, is_opening(tcp), flow);
+		watch_receiver(ctx, tcp, flow);
 	}
 }
 
@@ -74,19 +78,19 @@ static __always_inline int end_plain(frame_context *ctx, enum entry entry, const
 		return end(ctx, entry, FARM_ACCEPT_OWN, rule->number);
 	state = bucket_state(rule->group, bucket);
 	if (likely(!state)) {
-		watch_plain(ctx, entry, rule, bucket, tcp, protocol);
+		watch_plain(ctx, entry, rule, bucket, tcp, protocol, ipv6);
 		return end(ctx, entry, FARM_DROP_NOT_OWNER, rule->number);
 	}
 	if (state & FARM_OWN && needs_listener(tcp, protocol, rule->number) &&
 	    farm_guard.watch[rule->number & RULE_MASK] &&
 	    !farm_may_deliver(ctx, rule->number, protocol, entry == ACT)) {
-		watch_plain(ctx, entry, rule, bucket, tcp, protocol); // directed: the next owner has not seen it
+		watch_plain(ctx, entry, rule, bucket, tcp, protocol, ipv6); // directed: the next owner has not seen it
 		return end(ctx, entry, FARM_DROP_NO_LISTENER, rule->number);
 	}
 	if (state == FARM_OWN)
 		return end_own(ctx, entry, rule, bucket, tcp, ipv6);
 	if (state == FARM_SEND_ON) {
-		watch_plain(ctx, entry, rule, bucket, tcp, protocol);
+		watch_plain(ctx, entry, rule, bucket, tcp, protocol, ipv6);
 		return end_packed(ctx, entry,
 				  farm_send_on(ctx, rule->group, bucket, plain_segment(tcp, protocol), rule->number));
 	}

@@ -14,7 +14,8 @@
 enum replay_constant {
 	NOTES_MASK = FARM_NOTES - 1,
 	SYNS_OF_A_NOTE = 4, // waiting at once; an older one is not found, and may be answered twice
-	FIRST_HOP = 1,	    // a trail
+	LAPS_MASK = 63,
+	FIRST_HOP = 1, // a trail
 	KEPT_HEAD_BYTES = sizeof(struct ethernet) + VLAN_TAGS * sizeof(struct vlan_tag) + sizeof(struct iphdr),
 };
 
@@ -48,15 +49,11 @@ static __always_inline __u64 note_of(__u32 bucket, __be16 client_port)
 	return note;
 }
 
-// Marks a SYN that we kept as answered, if this segment belongs to its connection.
-__noinline int farm_mark_answered(frame_context *ctx, __u32 note)
+// Marks the SYN of the connection `flow` as answered, if we have kept it.
+__noinline int farm_mark_answered(__u32 note, __u64 flow)
 {
 	__u16 *link = &farm_notes.slot[note & NOTES_MASK];
-	__u64 flow;
 
-	if (!*link)
-		return 0;
-	flow = flow_of(ctx);
 	for (int i = 0; i < SYNS_OF_A_NOTE; i++) {
 		__u32 slot = *link;
 		struct farm_syn *syn = &farm_syns.slots[(slot - 1) & (FARM_SYN_SLOTS - 1)];
@@ -77,25 +74,41 @@ __noinline int farm_mark_answered(frame_context *ctx, __u32 note)
 	return 0;
 }
 
+// Returns CLOCK_BOOTTIME at the first SYN of this tick. Reading the clock for each SYN costs too much.
+static __always_inline __u64 tick_time_ns(void)
+{
+	__u64 jiffy = bpf_jiffies64();
+
+	if (unlikely(*(volatile __u64 *)&farm_syns.jiffy != jiffy)) {
+		*(volatile __u64 *)&farm_syns.jiffy_ns = bpf_ktime_get_boot_ns();
+		*(volatile __u64 *)&farm_syns.jiffy = jiffy;
+	}
+	return *(volatile __u64 *)&farm_syns.jiffy_ns;
+}
+
 // Keeps a SYN. Not inlined, so that other packets' path stays short. In delivery `directed` one that all nodes have got
 // is not kept: the client's next segment may reach another node alone, so nobody here would know that it was answered.
-__noinline int farm_keep_syn(frame_context *ctx, __u32 place, __u32 note)
+__noinline int farm_keep_syn(frame_context *ctx, __u32 place, __u32 note, __u64 flow)
 {
 	__u64 size = frame_length(ctx);
 	const struct farm_table *t = active_table();
 	struct farm_syn *syn;
+	__u64 number;
 	__u32 slot;
 
 	asm volatile("" : "+r"(size)); // else clang leaves the check out, which the verifier wants to see
 	if (size < sizeof(struct ethernet) || size > FARM_SYN_BYTES)
 		return 0;
-	farm_mark_answered(ctx, note); // a client that sends its SYN again needs an answer to the last one only
+	// A client that sends its SYN again needs an answer to the last one only.
+	if (farm_notes.slot[note & NOTES_MASK])
+		farm_mark_answered(note, flow);
 	if (t->directed && !farm_came_alone(ctx))
 		return 0;
-	slot = __sync_fetch_and_add(&farm_syns.next, 1) & (FARM_SYN_SLOTS - 1);
+	number = __sync_fetch_and_add(&farm_syns.next, 1);
+	slot = number & (FARM_SYN_SLOTS - 1);
 	syn = &farm_syns.slots[slot];
 	*(volatile __u64 *)&syn->at_ns = 0; // until the end: copy_syn() in cext/syns.h does not use the slot meanwhile
-	syn->flow = flow_of(ctx);
+	syn->flow = flow;
 	syn->ifindex = arrival_ifindex(ctx);
 	syn->place = place;
 	syn->note = note;
@@ -104,23 +117,24 @@ __noinline int farm_keep_syn(frame_context *ctx, __u32 place, __u32 note)
 	syn->was_sent_on = t->directed && farm_trail_of(ctx);
 	syn->earlier = farm_notes.slot[note & NOTES_MASK];
 	farm_notes.slot[note & NOTES_MASK] = slot + 1;
+	// A flood may fill the ring twice in one tick. With the lap, the slot's time still changes.
 	if (!copy_frame(ctx, syn->frame, size))
-		*(volatile __u64 *)&syn->at_ns = bpf_ktime_get_boot_ns();
+		*(volatile __u64 *)&syn->at_ns = tick_time_ns() + (number / FARM_SYN_SLOTS & LAPS_MASK);
 	return 0;
 }
 
 // Notes what a takeover will need of a TCP segment that another node serves.
 static __always_inline void watch_segment(frame_context *ctx, __u32 group, int fenced, __u32 bucket, __be16 client_port,
-					  int is_syn)
+					  int is_syn, __u64 flow)
 {
 	__u64 note = note_of(bucket, client_port);
 
 	if (unlikely(fenced))
-		farm_note_connection(ctx, FARM_FENCED_CONNECTION);
+		farm_note_connection(ctx, FARM_FENCED_CONNECTION, flow);
 	if (unlikely(is_syn))
-		farm_keep_syn(ctx, place_of(group, bucket), note);
+		farm_keep_syn(ctx, place_of(group, bucket), note, flow);
 	else if (unlikely(farm_notes.slot[note]))
-		farm_mark_answered(ctx, note);
+		farm_mark_answered(note, flow);
 }
 
 // Delivery `directed`: sends a kept frame to the node that has its bucket now, as if the frame had just come in. That

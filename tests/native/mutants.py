@@ -50,7 +50,7 @@ MUTANTS = (
     Mutant("solicitations may be routed", "neighbour.h", "ip->hop_limit != ND_HOP_LIMIT || ", ""),
     Mutant("one tag only", "parse.h", "VLAN_TAGS = 2", "VLAN_TAGS = 1"),
     Mutant("one extension header more", "parse.h", "IPV6_CHAIN = 6", "IPV6_CHAIN = 7"),
-    Mutant("the lease lasts a tick longer", "lease.h", "bpf_jiffies64() < ", "bpf_jiffies64() <= "),
+    Mutant("the lease lasts a tick longer", "deadline.h", "bpf_jiffies64() < ", "bpf_jiffies64() <= "),
     Mutant("hops are not counted", "forward.h", "trail += 1;", "trail |= 1;"),
     Mutant("one hop more", "forward.h", "trail >= FARM_HOPS", "trail > FARM_HOPS"),
     Mutant("a client can begin a search", "forward.h", "ttl & 1 && is_node_mac(t, ctx, eth->from)", "ttl & 1"),

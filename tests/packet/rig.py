@@ -45,6 +45,8 @@ RULES = (
     Rule(5, "dns", farms.VIP4, Protocol.UDP, 53, Affinity.CLIENT_IP, 0),
     Rule(6, "dns6", farms.VIP6, Protocol.UDP, 53, Affinity.CLIENT_IP_PORT, 1),
 )
+TICK_S = 0.02
+"""Longer than a tick of the kernel. A kept SYN has the time of the first one in its tick."""
 
 
 def config(pin_dir: Path) -> FarmConfig:

@@ -238,11 +238,13 @@ def test_a_node_that_hands_over_in_the_planned_way_goes_on_answering(rig: Rig) -
 def test_a_receiver_of_a_shared_group_is_known_from_its_first_ack_to_its_fin(rig: Rig, state: str) -> None:
     def is_known_after(*flags: str) -> bool:
         port = next(_receiver_ports)
+        sequence = 0
         for each in flags:
+            sequence += 1_000_000 if each == "S" else 1
             frame = (
                 Ether(src=CLIENT_MAC, dst=VIRTUAL_MAC)
                 / IP(src=CLIENT4, dst=VIP4)
-                / TCP(sport=port, dport=OPEN, flags=each)
+                / TCP(sport=port, dport=OPEN, flags=each, seq=sequence)
             )
             rig.classify(bytes(frame))
         return bool(take_shared_connections(rig.pin_dir, lambda connection: connection.client_port == port))
@@ -252,6 +254,7 @@ def test_a_receiver_of_a_shared_group_is_known_from_its_first_ack_to_its_fin(rig
     assert not is_known_after("S")
     assert not is_known_after("S", "A", "FA", "A")
     assert not is_known_after("S", "A", "R")
+    assert is_known_after("S", "A", "FA", "A", "S", "A")
     rig.state("own")
     assert not is_known_after("S", "A")
 

@@ -5,6 +5,7 @@ hold."""
 from __future__ import annotations
 
 import socket
+import time
 from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import replace
@@ -34,6 +35,7 @@ from tests.packet.rig import (
     KEY,
     NODE_MAC,
     STATES,
+    TICK_S,
     VIP4,
     VIP6,
     VIRTUAL_MAC,
@@ -532,6 +534,7 @@ def test_a_syn_that_was_sent_on_is_sent_to_the_next_owner(directed: DirectedRig,
 
 def test_a_syn_that_another_node_has_sent_here_goes_no_further_when_its_bucket_moves_on(directed: DirectedRig) -> None:
     """That node sends it to the next owner itself, and only it sees the client's next segment."""
+    time.sleep(TICK_S)
     rig, everything, since_ns = directed.rig, (ALL_BUCKETS, ALL_BUCKETS), boot_ns()
     directed.meet(reads_ttl=True)
     rig.state("none")
@@ -554,6 +557,7 @@ def test_a_syn_that_another_node_has_sent_here_goes_no_further_when_its_bucket_m
 def expect_kept_syn(directed: DirectedRig, version: int = 4, *, reads_ttl: bool = True) -> None:
     """Nobody but us has seen this client, so the next owner gets its SYN from us."""
     rig, frame = directed.rig, packet("syn", version)
+    time.sleep(TICK_S)
     since_ns = boot_ns()
     wire = rig.client.run(socket.socket, socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3))
     with wire, closing(KernelSyns(rig.pin_dir)) as syns:

@@ -24,7 +24,7 @@ from farmd.filter.syns import KernelSyns
 from farmd.model.cluster.buckets import ALL_BUCKETS
 from farmd.model.network.rules import Affinity
 from tests.native.buckets import bucket_of
-from tests.packet.rig import CLIENT4, CLIENT6, CLIENT_MAC, KEY, VIP4, VIP6, VIRTUAL_MAC, Rig
+from tests.packet.rig import CLIENT4, CLIENT6, CLIENT_MAC, KEY, TICK_S, VIP4, VIP6, VIRTUAL_MAC, Rig
 from tests.support.packet.decision import to_vip
 
 pytestmark = pytest.mark.root
@@ -79,6 +79,7 @@ class Client:
         self.wire = rig.client.run(socket.socket, socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3))
         self.wire.bind(("eth0", 3))
         self.wire.settimeout(0.3)
+        time.sleep(TICK_S)
         self.since_ns = boot_ns()
 
     def send(self, frame: bytes) -> None:
