@@ -204,8 +204,9 @@ class DaemonBackend(ServerBackend):
             "drain.requested", f"drain of {member} requested{why}", {"member": member, "reason": reason}
         )
         text = f"{member} takes no new clients"
+        restarted = set(self._config.single) - {module.name for module in self._config.modules if module.libvirt}
         for group in self._config.groups:
-            if group.name in self._config.single and report.view and report.view.weights[group.index][target.id]:
+            if group.name in restarted and report.view and report.view.weights[group.index][target.id]:
                 text += f". If another node can take module {group.name} over, the move ends the module's connections"
         if report.view is not None and target.id in report.view.departures.waiting:
             text += f". Warning: it still leaves soon, and cuts its connections. `farmctl undrain {member}` stops that"

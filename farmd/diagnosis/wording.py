@@ -134,8 +134,11 @@ class Wording:
         elif len(reporters) < self._node_count:
             text = f"{some_of(reporters)} {'say' if reporters[1:] else 'says'}: {text}"
         if len(reporters) == 1 < self._node_count and step:
-            # The remedy of a split brain is for both servers. That of a module may name its node, yet not be for it.
-            says_where = first.is_a(SPLIT_BRAIN) or (reporters[0] in step and "module" not in first.problem)
+            from farmd.findings.catalogue.libvirt_guests import STANDBY_CANNOT_RUN_GUEST  # Only with a problem.
+
+            # These two remedies are for the other server, too. That of a module may name its node, yet not be for it.
+            says_where = first.is_a(SPLIT_BRAIN, STANDBY_CANNOT_RUN_GUEST)
+            says_where |= reporters[0] in step and "module" not in first.problem
             step = step if says_where else f"On {reporters[0]}: {step}"
         return _worded(text, step, [first, *alike])
 

@@ -28,7 +28,7 @@ from farmd.operations import change
 from farmd.operations.clients import Clients
 from farmd.operations.cluster_folder import InForce
 from farmd.operations.module_change import require_started, wait_for_module
-from farmd.operations.module_condition import condition, fault_of
+from farmd.operations.module_condition import condition, fault_of, has_started
 from farmd.operations.module_remove import refuse_removal, remove_module
 from farmd.operations.progress import Polls, Progress, Steps, done, ignoring_errors, is_restarting, retry
 from farmd.operations.restore import rebuild
@@ -311,7 +311,7 @@ def _await_ready(node: Clients, name: str) -> Steps[None]:
         with suppress(FarmError):  # Its farmd restarts for the change.
             state = condition(module := node.client().module(name).data)
             is_meant_to_run = module["mode"] == "mirror" or module["wanted"] or module["trouble"] or module["waits_for"]
-            if module["serving"] or module["state"] == "SECOND" or not is_meant_to_run:
+            if has_started(module) or module["state"] == "SECOND" or not is_meant_to_run:
                 return
         yield from poll.remind(name, f": {state}")
     raise MODULE_DID_NOT_START.error(module=name, cause=state)

@@ -238,15 +238,15 @@ def _running_jobs(node: Clients) -> Iterator[str]:
 
 
 def _wait_moved(client: Client, node: str, groups: set[str], within_s: float) -> Steps[None]:
-    """Wait up to `within_s` until some node serves each of `groups`, which the drained `node` served. Raises TimedOut.
+    """Wait up to `within_s` until another node serves each of `groups`, as the drained `node` did. Raises TimedOut.
 
     A person who reads "drained" may switch the node off, so its databases must have moved by then.
     """
-    if not groups or not (moving := sorted(groups - _served_groups(client))):
+    if not groups or not (moving := sorted(groups - _served_groups(client, but=node))):
         return
     text = f"waiting until another node serves {listed(moving)}"
     yield Progress("move", text, node, {"groups": moving}, kind="remark")
-    if not (yield from wait(lambda: groups <= _served_groups(client), within_s)):
+    if not (yield from wait(lambda: groups <= _served_groups(client, but=node), within_s)):
         raise DRAIN_NOT_MOVED.error(node=node, groups=moving)
 
 
@@ -337,9 +337,10 @@ def _follow_leave(client: Client, seen: int, within_s: float) -> Steps[None]:
     raise LEAVE_UNCONFIRMED.error()
 
 
-def _served_groups(client: Client, by: str = "") -> set[str]:
-    """Return the groups in which the node `by` owns buckets; without `by`, those in which any node does."""
+def _served_groups(client: Client, *, by: str = "", but: str = "") -> set[str]:
+    """Return the groups in which the node `by` owns buckets; without `by`, those in which any node `but` one does."""
     members = (member for member in client.status().data["members"] if by in ("", member["name"]))
+    members = (member for member in members if member["name"] != but)
     return {share["group"] for member in members for share in member["groups"] if share["buckets"]}
 
 

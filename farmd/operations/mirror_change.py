@@ -25,7 +25,7 @@ from farmd.model.module_options import MirrorOptions
 from farmd.operations.change import commit
 from farmd.operations.clients import Clients
 from farmd.operations.module_change import is_managed, module_done, refuse_other_edits, require_started, wait_for_module
-from farmd.operations.module_condition import condition
+from farmd.operations.module_condition import condition, has_started
 from farmd.operations.operator import Operator, plan_with_open_port
 from farmd.operations.progress import Progress, Steps, wait, wait_until
 
@@ -155,4 +155,4 @@ def _commit_module_toml(cluster: Clients, config: Path, name: str, text: str) ->
 def _has_started(cluster: Clients, name: str) -> bool:
     """Return whether the start of module `name` is over: it serves, has failed, or is not meant to run."""
     data = cluster.client().module(name).data
-    return bool(data["serving"] or data["trouble"] or data.get("fails") or not data["wanted"])
+    return bool(has_started(data) or data["trouble"] or data.get("fails") or not data["wanted"])

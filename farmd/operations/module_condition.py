@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from farmd.base.phrases import state_word
 from farmd.base.terminal import printable
+from farmd.model.libvirt_needs import GUEST_CHECK
 
 if TYPE_CHECKING:
     from farmd.model.answers import ModuleData
@@ -31,6 +32,12 @@ def condition(module: ModuleData) -> str:
         more = "it runs on this node"
         more += ", and its other node has no current replica yet" if module["mode"] == "mirror" else " only"
     return f"{module['name']} is {state_word(module['state'])} ({module['readiness']}){f': {more}' if more else ''}"
+
+
+def has_started(module: ModuleData) -> bool:
+    """Return whether `module` serves on its node, or has a guest there that rests, such as one that was shut down."""
+    rests = any((check["resource"], check["state"]) == (GUEST_CHECK, "down") for check in module["checks"])
+    return module["serving"] or (rests and module["state"] in ("PRIM", "ALONE") and module["readiness"] == "Ready")
 
 
 def jobs_module_of(data: ModuleData) -> str:

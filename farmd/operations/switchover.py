@@ -18,7 +18,7 @@ from farmd.findings.catalogue.operations import (
 from farmd.model.answers import ModuleData
 from farmd.operations import clock
 from farmd.operations.clients import Clients
-from farmd.operations.module_condition import condition, start_failure
+from farmd.operations.module_condition import condition, has_started, start_failure
 from farmd.operations.progress import Polls, ignoring_errors, wait_until
 
 _NOTICED_S = 5.0
@@ -64,7 +64,7 @@ def await_arrival(
             # The module may leave and come back while farmctl waits for the answer of a dead peer.
             is_over = is_back = serves and (has_left or (peer_status is None and state == "ALONE"))
             if peer_status is not None:
-                failure, runs_there = start_failure(peer_status), peer_status["serving"]
+                failure, runs_there = start_failure(peer_status), has_started(peer_status)
                 if failure:
                     # The peer tries again and again only until this replica is in sync. Then it gives the module back.
                     if (state, readiness) == ("SECOND", "Transient"):

@@ -30,6 +30,8 @@ UNSERVED_MS = "unserved_ms"
 """In the data of a takeover: how long ago its node last saw a primary. Missing if that farmd has seen none."""
 UNWATCHED = "unwatched"
 """In the data of a process's end: no farmd saw it, so it happened earlier than its event."""
+UNCHECKED = "unchecked"
+"""In the data of a guest that takes its clients: it has no check of its own, so it may still be booting."""
 FAILURES = (
     ModuleEventType.TAKES_OVER,
     ModuleEventType.HANDS_OVER,
@@ -60,6 +62,7 @@ _AWAITED: dict[str, str] = {
     EventType.SERVICE_LOST: EventType.SERVICE_BACK,
     EventType.SERVICE_SILENT: EventType.SERVICE_HEARD,
     ModuleEventType.TAKES_OVER: ModuleEventType.STATE,
+    ModuleEventType.HANDS_OVER: ModuleEventType.STATE,
     ModuleEventType.ROLL_REQUESTED: ModuleEventType.ROLLED,
     **dict.fromkeys(
         (ModuleEventType.RESTART, ModuleEventType.STOPSTART, ModuleEventType.WAIT, ModuleEventType.SWAP_REQUESTED),

@@ -11,7 +11,7 @@ from farmd.base.phrases import listed, some_of
 from farmd.compat.stories import completed_story, former_owners, waits_for_module
 from farmd.model.runtime.events import EventType, ModuleEventType
 from farmd.model.storydata import StoryData, text_of, with_sentences
-from farmd.stories.book import FORMER_OWNERS, LEAVES, LONGEST_MS, MIRROR_ENDS, UNSERVED_MS, Draft
+from farmd.stories.book import FORMER_OWNERS, LEAVES, LONGEST_MS, MIRROR_ENDS, UNCHECKED, UNSERVED_MS, Draft
 from farmd.stories.downtime import (
     is_noticed_late,
     left_before_asked,
@@ -354,6 +354,7 @@ def _takeover_story(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     if served is None:
         return replace(_not_served_yet(draft, cause), departure=departure)
     waited_ms = served.at_ms - since_ms
+    is_longer |= bool(served.data.get(UNCHECKED))
     lasting = (text, f"Clients waited {outage(waited_ms, is_longer=is_longer)}")
     return StoryText(
         cause, lasting, waited_ms, _phases(since_ms, own), is_commanded=bool(commands), departure=departure

@@ -112,8 +112,8 @@ class LabGuest:
         sh(lab, node, overlay if self.format == "qcow2" else f"cp {IMAGES}/golden.img {disk}")
         devices = {"firmware": _UEFI * self.has_uefi, "tpm": _TPM * self.has_tpm, "disk": disk}
         text = _DOMAIN.format(address=self.address, mac=self.mac, **devices, **vars(self))
-        lab.server(node).path("/root/guest.xml").write_text(text)
-        sh(lab, node, f"virsh define /root/guest.xml; virsh autostart {self.name}")
+        lab.server(node).path("/srv/guest.xml").write_text(text)
+        sh(lab, node, f"virsh define /srv/guest.xml; virsh autostart {self.name}")
 
     def protect(self, lab: Lab, node: str, options: str = "") -> str:
         """Make it a module on `node`, as a person does, and return what farmctl says."""

@@ -54,8 +54,8 @@ def edit(lab, node, name, old, new):
     """As `virsh edit` does."""
     text = sh(lab, node, f"virsh dumpxml --inactive {name}")
     assert old in text
-    lab.server(node).path("/root/edited.xml").write_text(text.replace(old, new, 1))
-    sh(lab, node, "virsh define /root/edited.xml")
+    lab.server(node).path("/srv/edited.xml").write_text(text.replace(old, new, 1))
+    sh(lab, node, "virsh define /srv/edited.xml")
 
 
 def edit_module(lab, more):
@@ -76,13 +76,13 @@ def switch_over(lab):
 
 def test_what_would_stop_a_failover_is_named_before_anything_changes(lab):
     add = "module add vm other --with node2 --yes"
-    before = sh(lab, "node1", f"virsh dumpxml other | tee /root/other.xml; ls {IMAGES}")
+    before = sh(lab, "node1", f"virsh dumpxml other | tee /srv/other.xml; ls {IMAGES}")
     edit(lab, "node1", "other", "cache='none'", "cache='unsafe'")
     edit(lab, "node1", "other", "<devices>", "<devices><serial type='dev'><source path='/dev/ttyS0'/></serial>")
     text = refused(lab, "node1", add)
     assert ("ignores flushes" in text, "a serial port of the host" in text) == (True, True), text
 
-    sh(lab, "node1", "virsh define /root/other.xml; touch /srv/setup.iso")
+    sh(lab, "node1", "virsh define /srv/other.xml; touch /srv/setup.iso")
     cdrom = "<disk type='file' device='cdrom'><source file='/srv/setup.iso'/><target dev='sda' bus='sata'/></disk>"
     edit(lab, "node1", "other", "<devices>", f"<devices>{cdrom}")
     edit(lab, "node1", "other", "bridge='br0'", "bridge='br7'")
@@ -93,7 +93,7 @@ def test_what_would_stop_a_failover_is_named_before_anything_changes(lab):
     for cause in ("lacks /srv/setup.iso", "lacks the bridge br7", "of memory, and needs", "processor lacks features"):
         assert cause in text, text
 
-    sh(lab, "node1", "virsh define /root/other.xml")
+    sh(lab, "node1", "virsh define /srv/other.xml")
     assert "has no such guest" in refused(lab, "node2", "module add vm win --with node1 --yes")
     assert "address of its own" in refused(lab, "node1", f"{add} --vip 10.77.0.100")
     assert sh(lab, "node1", f"virsh dumpxml other; ls {IMAGES}") == before
@@ -136,11 +136,15 @@ def test_a_drain_moves_a_busy_guest_and_it_comes_home_afterwards(lab):
     with recording(lab, GUEST) as acknowledged:
         assert GUEST.say(lab, "churn", 60)
         sh(lab, "node1", "farmctl drain")
+        assert sh(lab, "node1", "virsh list --name").split() == []
         GUEST.wait_on(lab, "node2")
         acknowledged.wait_more(lab)
         sh(lab, "node1", "farmctl undrain")
         GUEST.wait_on(lab, "node1")
     assert len(set(acknowledged.boots.values())) == 1
+    time.sleep(6)  # A story is over after four quiet seconds.
+    stories = sh(lab, "node1", "farmctl why")
+    assert "is not running" not in stories, stories
 
 
 def test_a_crashed_guest_is_restarted(lab):
@@ -252,8 +256,10 @@ def test_a_check_notices_a_hung_guest_but_a_shutdown_is_not_fought(lab):
 
     assert GUEST.say(lab, "off") == boot
     time.sleep(30)  # Longer than the check needs to fail.
-    text = refused(lab, "node1", "status")
+    text = " ".join(sh(lab, "node1", "farmctl status").split())
     assert ("stays off until `virsh start win`" in text, "win down" in text) == (True, True), text
+    for node in PAIR:
+        sh(lab, node, "timeout 60 farmctl switchover win")
     lose_power(lab, "node1")
     wait_state(lab, "node2", "ALONE (Ready)", name="win")
     assert sh(lab, "node2", "virsh domstate win").strip() == "shut off"

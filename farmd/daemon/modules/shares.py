@@ -17,6 +17,7 @@ from farmd.base.tasks import Tasks
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.values.requests import SetWeight
 from farmd.config.farm.values import FarmConfig
+from farmd.config.module.libvirt import without_libvirt
 from farmd.config.module.values import AllFail, ModuleConfig
 from farmd.daemon.modules.pair import PrimaryStandby
 from farmd.daemon.policy.eligibility import MET, MODULE, unmet
@@ -30,6 +31,7 @@ from farmd.model.cluster.nodes import NodeId
 from farmd.model.cluster.unavailability import Unavailability
 from farmd.model.runtime.events import EventType, ModuleEventType
 from farmd.modules.outside import EmitAbout
+from farmd.stories.book import UNCHECKED
 
 _STEPS = 4
 """A slow start gives a node its share back in this many steps."""
@@ -96,7 +98,8 @@ class ModuleShares(Controller):
         if module.name in self._groups:
             if module.name in self._begun:  # Else farmd has just begun, and no clients have moved.
                 text = "takes its share of the clients" if serves else f"gives its clients away: {reason}"
-                self._emit_about(module.name, ModuleEventType.SHARE, text, cause=reason, serves=serves)
+                more = {UNCHECKED: True} if serves and module.libvirt and not without_libvirt(module).checks else {}
+                self._emit_about(module.name, ModuleEventType.SHARE, text, cause=reason, serves=serves, **more)
             since_s = asyncio.get_running_loop().time() if module.name in self._intents and serves else None
             self._intents[module.name] = _Intent(module, serves, since_s)
             self.wake()

@@ -54,7 +54,7 @@ GUEST_USAGE = refusal("guest-usage", "{subject}", "{cause}", "{step}", runbook=_
 GUEST_ELSEWHERE = refusal(
     "guest-elsewhere",
     "module {module}",
-    "its guest is given back where it runs",
+    "it can be removed only on the node that runs its guest",
     "Nothing has changed. Run the command on {peer}, or switch it over to this node",
 )
 GUEST_FAILED = refusal(

@@ -72,15 +72,16 @@ def test_drain_prints_the_connections_as_they_fall(ctl, farm):
     assert farm.backend.asked == [("drain", "node2", False, "disk")]
 
 
+@pytest.mark.parametrize("keeps_for", [0, 3], ids=["stops at once", "serves while it is saved"])
 @pytest.mark.parametrize("arrives", [True, False])
 def test_drain_waits_until_another_node_serves_what_has_moved(
-    farm: Served, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, arrives: bool
+    farm: Served, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, arrives: bool, keeps_for: int
 ) -> None:
     status, looks = farm.backend.status, itertools.count()
 
     async def moving() -> FarmStatus:
         shown, look = await status(), next(looks)
-        owner = "node2" if look == 0 else "node1" if arrives and look > 3 else ""
+        owner = "node2" if look <= keeps_for else "node1" if arrives and look > 3 else ""
         for one in shown["members"]:
             for share in one["groups"]:
                 share["buckets"] = 4096 * (one["name"] == owner)

@@ -312,6 +312,35 @@ def test_a_module_that_waits_for_another_one_says_what_happened_to_that() -> Non
     )
 
 
+def test_a_guest_that_is_saved_for_long_has_one_story_of_its_move() -> None:
+    events = [
+        event(1, 0, "module.hands_over", module="win", cause="node1 is drained"),
+        event(2, 6_000, "module.state", module="win"),
+        event(3, 6_000, "module.share", module="win", cause="its application is not running", serves=False),
+        event(4, 6_200, "module.standby", module="win"),
+    ]
+    book, moments = hear("node1", events[:1])
+    assert list(book.due(moments[0].at_ms + 5_000)) == []
+    moments = moments_of("node1", events, NAMES)
+    for number, moment in enumerate(moments[1:], start=2):
+        book.hear(number, moment)
+
+    (draft,) = book.due(moments[-1].at_ms + QUIET_MS)
+
+    assert compose(draft, moments).text == "win on node1 was handed over to its other node, because node1 is drained."
+
+
+def test_clients_of_a_guest_without_a_check_may_wait_longer_than_farmd_sees() -> None:
+    taken = [
+        event(12, 1030, "module.takes_over", module="win", cause="node1 is gone"),
+        event(14, 1400, "module.share", module="win", serves=True, unchecked=True),
+    ]
+    book, moments = hear("node2", [*lost(0), *taken])
+    (draft,) = (draft for draft in book.drafts if draft.module)
+
+    assert "Clients waited at least" in compose(draft, moments).text
+
+
 def test_a_takeover_says_why_and_how_long_clients_waited() -> None:
     taken = [
         event(12, 1030, "module.takes_over", module="shopdb", cause="node1 is gone"),
