@@ -30,6 +30,7 @@ from farmd.lab.plan import LabPlan
 from tests.lab.conftest import lab_name
 from tests.servers.cloning import Servers
 from tests.servers.conftest import newest_package
+from tests.servers.database import PAIR
 from tests.servers.libvirt_guests import IMAGES, PACKAGES, LabGuest, exchange, form_hosts, sh
 
 _GOAL_S = 5.0
@@ -47,6 +48,8 @@ _DISK_LOADS = {
 def pause_s(lab: Lab, guest: LabGuest, move: Callable[[], object]) -> float:
     """Return for how long `guest` answers no ping during `move`. One TCP connection must outlast that."""
     time.sleep(_SETTLE_S)
+    for node in PAIR:  # Else the saved memory of earlier turns would fill this machine's.
+        sh(lab, node, "sync --file-system /; fstrim /")
     ping = netns.enter(lab.plan.host("client1").namespace, ["ping", "-D", "-i", "0.02", guest.address])
     with guest.connect(lab, 300) as connection, subprocess.Popen(ping, stdout=subprocess.PIPE, text=True) as pings:
         lines: list[str] = []
@@ -77,6 +80,7 @@ def pauses(lab: Lab, guest: LabGuest, filled_mib: int, turns: int) -> dict[str, 
     guest.protect(lab, "node1")
     command = f"farmctl switchover {guest.name}"
     moves = [pause_s(lab, guest, partial(sh, lab, guest.host(lab), command)) for _ in range(turns)]
+    print(f"{guest.name}: switchovers pause it for {', '.join(f'{move_s:.1f}' for move_s in moves)} s", flush=True)
     sizes = {"memory_mib": guest.memory_mib, "filled_mib": filled_mib}
     return {**sizes, "libvirt": spread(alone, 2), "switchover": spread(moves, 2)}
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What an accepted packet costs beside release 8c51dd8b, and a blocked one beside a set of nftables.
+"""What an accepted packet costs with and without limits, and a blocked one beside a set of nftables.
 
     sudo .venv/bin/python -m bench.packets.accepted [--rounds 200]
 
@@ -33,7 +33,7 @@ from scapy.layers.l2 import Ether
 from bench.report import publish, table
 from farmd.config.farm.values import AttachMode
 from farmd.filter.control import PULL_OBJECT, xdp_object
-from farmd.filter.kernel import FilterLink, Loaded, Map, Program, load
+from farmd.filter.kernel import FilterLink, Loaded, Program, load
 from farmd.filter.lists import KernelBlocks
 from farmd.filter.meter import TrafficMeter
 from farmd.filter.reasons import VERDICTS, Verdict
@@ -41,14 +41,9 @@ from farmd.model.network.networks import PackedNetwork, host_network, network_te
 from farmd.model.refusals import ConnectionLimits
 from tests.packet.rig import CLIENT4, CLIENT6, CLIENT_MAC, NODE_MAC, VIP4, VIP6, VIRTUAL_MAC, Rig
 
-RELEASE = "8c51dd8b"
 CLIENTS = 4096
 BLOCKED = 100_000
-GOALS = {"plain": 0.7, "guarded": 1.0}
-"""Parts of the release's time: without lists or limits, and with both."""
-_ROOT = Path(__file__).parents[2]
 _RECORD = bytes([23, 3, 3, 1, 239]) + bytes(495)
-_SHARED_MAPS = ("active", "tables", "planes", "lease")
 _NFT = """table netdev bench {{
     set blocked {{ type ipv4_addr; {flags} elements = {{ {addresses} }} }}
     chain in {{ type filter hook ingress device {device} priority 0; {rule}; }}
@@ -150,21 +145,18 @@ def converse(
     return found
 
 
-def accepted(driver: Loaded, release: Path, version: int, rounds: int) -> dict[str, dict[str, float]]:
+def accepted(driver: Loaded, version: int, rounds: int) -> dict[str, dict[str, float]]:
     """Set the contenders up, and measure them."""
     with Rig("plain") as plain, Rig("guarded") as guarded, ExitStack() as stack:
         keep = stack.enter_context
         limits = ConnectionLimits(connections=10, connections_per_second=10)
         guarded.configure(client_limits=(("web", limits), ("web6", limits)))
         KernelBlocks(guarded.pin_dir).follow(others(version, BLOCKED), set(), set())
-        shared = {f"farm_{name}": keep(Map.get(plain.pin_dir / name)) for name in _SHARED_MAPS}
-        old = keep(closing(load(release, shared, ("farm_filter", "farm_fence"))))
         # The kernel prepares its way to a program anew for each test run, unless it is attached.
         plain.node.ip("link add idle0 type veth peer name idle1")
         keep(plain.run(FilterLink.create, driver.programs["arrive"], plain.interface_facts("idle0").ifindex, 0))
         contenders = {
             "bare": Contender(plain, driver.programs["bare"], None),
-            RELEASE: Contender(plain, old.programs["farm_filter"], old.programs["farm_fence"]),
             "plain": Contender(plain, plain.attached, keep(Program.get(plain.pin_dir / "fence"))),
             "guarded": Contender(guarded, guarded.attached, keep(Program.get(guarded.pin_dir / "fence"))),
         }
@@ -218,20 +210,14 @@ def main() -> None:
     rounds = parser.parse_args().rounds
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
-        archive = subprocess.check_output(["git", "archive", RELEASE, "ebpf"], cwd=_ROOT)
-        subprocess.run(["tar", "x"], input=archive, cwd=folder, check=True)
-        release = compile_bpf(folder / "ebpf/farm.bpf.c", folder)
         driver = load(
             compile_bpf(Path(__file__).with_name("driver.bpf.c"), folder), {}, ("arrive", "bare", "leave", "inject")
         )
         with closing(driver):
-            segments = accepted(driver, release, 4, rounds) | accepted(driver, release, 6, rounds)
+            segments = accepted(driver, 4, rounds) | accepted(driver, 6, rounds)
             refused = blocked(driver, rounds)
-    rows = []
-    for kind, times in segments.items():
-        parts = (f"{times[name]} ({times[name] / times[RELEASE]:.2f}, goal {goal})" for name, goal in GOALS.items())
-        rows.append((kind, times[RELEASE], *parts))
-    print(table(("ns for a segment", RELEASE, "now", f"with limits and {BLOCKED:,} blocked"), rows))
+    rows = [(kind, times["plain"], times["guarded"]) for kind, times in segments.items()]
+    print(table(("ns for a segment", "plain", f"with limits and {BLOCKED:,} blocked"), rows))
     print(f"ns for a blocked packet: {refused}")
     data = {"rounds": rounds, "clients": CLIENTS, "blocked": BLOCKED, "segments_ns": segments, "blocked_ns": refused}
     print(f"written: {publish('accepted', data)}")

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// For bench/packets/accepted.py: makes each repetition of a test run another client's frame, and hands that on.
+// For the benches in this folder: makes each repetition of a test run another client's frame, and hands that on.
 #include <linux/bpf.h>
 #include <bpf/bpf_helpers.h>
 
@@ -57,6 +57,14 @@ int inject(struct __sk_buff *skb)
 {
 	next_client((void *)(long)skb->data, (void *)(long)skb->data_end, IPV4_SOURCE, IPV6_SOURCE);
 	return bpf_clone_redirect(skb, skb->ifindex, BPF_F_INGRESS);
+}
+
+// Sends the frame out of the interface, to the other end of a veth.
+SEC("tc")
+int send(struct __sk_buff *skb)
+{
+	next_client((void *)(long)skb->data, (void *)(long)skb->data_end, IPV4_SOURCE, IPV6_SOURCE);
+	return bpf_clone_redirect(skb, skb->ifindex, 0);
 }
 
 char licence[] SEC("license") = "Apache-2.0";
