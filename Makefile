@@ -41,7 +41,7 @@ help:
 	@echo "make packages  .deb and .rpm for x86-64 and arm64, in dist/release/"
 	@echo "make repository KEY=... URL=...  signed apt and dnf repositories, in dist/repository/"
 	@echo "make docs      the generated pages and diagrams in docs/, and the manual as a site in .build/manual"
-	@echo "make figures   measures docs/figures.md anew on an idle machine (as root, 105 minutes); ONLY='NAME...', RESUME=1"
+	@echo "make figures   measures docs/figures.md anew on an idle machine (as root, 120 minutes); ONLY='NAME...', RESUME=1"
 	@echo "make pictures  the screenshots in docs/console, from a lab under load (as root, seven minutes)"
 	@echo "make setup     packages, .venv, C and BPF; the others call it"
 	@echo "make clean     remove what was built, .venv included"

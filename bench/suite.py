@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The benches that `make figures` runs, with options that fit them into about 105 minutes on two cores."""
+"""The benches that `make figures` runs, with options that fit them into about 120 minutes on two cores."""
 
 from __future__ import annotations
 
@@ -34,11 +34,11 @@ SUITE = (
     SuiteEntry("idle_connections", 70, "bench.cost.idle_connections"),
     SuiteEntry("filter", 70, "bench.packets.filter --rounds 20"),
     SuiteEntry("accepted", 40, "bench.packets.accepted"),
-    SuiteEntry("nftables", 40, "bench.packets.nftables"),
+    SuiteEntry("nftables", 60, "bench.packets.nftables"),
     SuiteEntry("upload", 140, "bench.packets.upload --rounds 40"),
     SuiteEntry("database-failover", 270, "bench.failover.database"),
     SuiteEntry("compose", 300, "bench.failover.compose"),
-    SuiteEntry("guest", 600, "bench.failover.guest"),
+    SuiteEntry("guest", 660, "bench.failover.guest"),
     SuiteEntry("mirror-pgbench", 330, "bench.mirror.write --only pgbench"),
     SuiteEntry("mirror-writes", 15, "bench.mirror.write --only writes"),
     SuiteEntry("mirror-small", 35, "bench.mirror.small --turns 10 --files 300"),
