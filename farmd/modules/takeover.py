@@ -339,13 +339,15 @@ class TakeoverMachine:
     def _poll_as_primary(self, now_s: float, seen: PairSeen) -> list[PairCommand]:
         """Return the commands for a node whose replica is primary: serve, wait for a lease, or hand over."""
         self._nobody_since_s = None
-        self._track_failback(now_s, seen)
+        fails_back = self._begins_failback(now_s, seen)
         should_leave = seen.drained or seen.is_cut_off or seen.follows or seen.replica.is_full or not seen.wanted
         if not (should_leave and seen.peer_in_view):
             self._went = False
         if seen.wanted and seen.replica.peer_cannot_serve:
             self._went = False  # The mirror has refused the swap. A drain goes on when the peer is fixed.
-        if not self._handing and not self._went and (why := self._why_to_leave(seen)):
+        why = "" if self._went else self._why_to_leave(seen)
+        why = why or (f"{self._peer} is its default primary" if fails_back else "")
+        if why and not self._handing:
             self._handing = True
             if self._refusal is None:
                 return [
@@ -387,10 +389,10 @@ class TakeoverMachine:
             return f"it follows module {seen.follows}"
         return "its node's disk has no room left" if seen.replica.is_full else ""
 
-    def _track_failback(self, now_s: float, seen: PairSeen) -> None:
-        """Track how long the replicas have been in sync, and request a failback after `RETURN_S`.
+    def _begins_failback(self, now_s: float, seen: PairSeen) -> bool:
+        """Track how long the replicas have been in sync, and return True after `RETURN_S`.
 
-        The failback is requested once, and only if the peer is the module's default primary and is fit to run it.
+        That happens once, and only if the peer is the module's default primary and is fit to run it.
         """
         if self._was_standby:  # A default primary that could have kept the module has given it away on purpose.
             self._was_standby, self._gave_back = False, self._gave_back or seen.peer_wanted or seen.replica.runs_there
@@ -401,10 +403,11 @@ class TakeoverMachine:
         elif self._in_sync_since_s is None:
             self._in_sync_since_s = now_s
         elif _is_peer_unfit(seen):
-            return
+            return False
         elif self._peer_is_default and not self._gave_back and seen.in_view and seen.peer_in_view:
             self._gave_back = now_s - self._in_sync_since_s >= RETURN_S  # Only once: the peer may not want it.
-            self._handing |= self._gave_back
+            return self._gave_back
+        return False
 
     def _continue_handover(self, now_s: float, seen: PairSeen) -> list[PairCommand]:
         """Return the next commands of a handover: stop the application, then swap or demote the replica.

@@ -37,7 +37,7 @@ def condition(module: ModuleData) -> str:
 def has_started(module: ModuleData) -> bool:
     """Return whether `module` serves on its node, or has a guest there that rests, such as one that was shut down."""
     rests = any((check["resource"], check["state"]) == (GUEST_CHECK, "down") for check in module["checks"])
-    return module["serving"] or (rests and module["state"] in ("PRIM", "ALONE") and module["readiness"] == "Ready")
+    return module["serving"] or (rests and module["state"] in ("PRIM", "ALONE"))
 
 
 def jobs_module_of(data: ModuleData) -> str:

@@ -144,7 +144,7 @@ def test_a_drain_moves_a_busy_guest_and_it_comes_home_afterwards(lab):
     assert len(set(acknowledged.boots.values())) == 1
     time.sleep(6)  # A story is over after four quiet seconds.
     stories = sh(lab, "node1", "farmctl why")
-    assert "is not running" not in stories, stories
+    assert ("node1 is its default primary" in stories, "is not running" in stories) == (True, False), stories
 
 
 def test_a_crashed_guest_is_restarted(lab):
