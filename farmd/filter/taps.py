@@ -9,7 +9,7 @@ from __future__ import annotations
 import errno
 import socket
 import struct
-from collections.abc import Iterable
+from collections.abc import Container
 from pathlib import Path
 
 from farmd.filter._libbpf import ffi, lib
@@ -23,13 +23,13 @@ _ANY_FRAME = bytes(60)
 
 
 class TapFence:
-    """The fence of one guest, for the filter that is pinned in `pin_dir`. Its methods raise KernelError."""
+    """The fence of one guest, for the filter that is pinned in `pin_dir`. Raises KernelError and OSError."""
 
     def __init__(self, pin_dir: Path) -> None:
         self._pin_dir = pin_dir
         self._loaded: Loaded | None = None
 
-    def cover(self, taps: Iterable[str], group: int) -> None:
+    def cover(self, taps: Container[str], group: int) -> None:
         """Have the fence on those of the interfaces `taps` that exist, and let it follow the owner of `group`.
 
         Call it again and again: a traffic shaper may remove the fence, and an upgrade may replace the filter's maps.
@@ -37,10 +37,8 @@ class TapFence:
         loaded = self._loaded = self._current()
         loaded.maps["farm_tap_group"].write(0, struct.pack("=I", group))
         program = loaded.programs[_PROGRAM]
-        for tap in taps:
-            try:
-                ifindex = socket.if_nametoindex(tap)
-            except OSError:
+        for ifindex, tap in socket.if_nameindex():
+            if tap not in taps:
                 continue
             lib.farm_log_start()
             if lib.farm_ingress_program(ifindex) != program.identity()[0]:
