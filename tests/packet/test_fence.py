@@ -246,8 +246,7 @@ def test_a_receiver_of_a_shared_group_is_known_from_its_first_ack_to_its_fin(rig
                 / IP(src=CLIENT4, dst=VIP4)
                 / TCP(sport=port, dport=OPEN, flags=each, seq=sequence)
             )
-            # Not `classify`, which would count the last segments of earlier tests' connections, too.
-            rig.run(rig.attached.run_xdp, bytes(frame), rig.facts.ifindex)
+            rig.classify(bytes(frame))
         return bool(take_shared_connections(rig.pin_dir, lambda connection: connection.client_port == port))
 
     rig.state(state)

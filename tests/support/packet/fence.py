@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import socket
+import struct
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -28,6 +29,10 @@ def connection(rig: Rig, port: int) -> Iterator[tuple[socket.socket, socket.sock
     ):
         client.settimeout(0.5)
         yield server, client
+        # Behind a fence, an orderly close would repeat its FIN into the counters of later tests.
+        for end in (server, client):
+            if end.fileno() >= 0:
+                end.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 
 
 def hears(client: socket.socket, text: bytes) -> bool:
