@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a libvirt guest needs of a node, the node's answer, and the name of the guest's check."""
+"""Values about a libvirt guest that the daemon, the commands and the diagnosis share."""
 
 from __future__ import annotations
 

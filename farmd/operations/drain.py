@@ -338,7 +338,7 @@ def _follow_leave(client: Client, seen: int, within_s: float) -> Steps[None]:
 
 
 def _served_groups(client: Client, *, by: str = "", but: str = "") -> set[str]:
-    """Return the groups in which the node `by` owns buckets; without `by`, those in which any node `but` one does."""
+    """Return the groups in which some node owns buckets. `by` counts only that node, and `but` leaves one out."""
     members = (member for member in client.status().data["members"] if by in ("", member["name"]))
     members = (member for member in members if member["name"] != but)
     return {share["group"] for member in members for share in member["groups"] if share["buckets"]}

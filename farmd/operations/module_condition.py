@@ -35,7 +35,7 @@ def condition(module: ModuleData) -> str:
 
 
 def has_started(module: ModuleData) -> bool:
-    """Return whether `module` serves on its node, or has a guest there that rests, such as one that was shut down."""
+    """Return whether `module` serves on its node, or has its libvirt guest there, but off, paused or fenced."""
     rests = any((check["resource"], check["state"]) == (GUEST_CHECK, "down") for check in module["checks"])
     return module["serving"] or (rests and module["state"] in ("PRIM", "ALONE"))
 
