@@ -57,8 +57,8 @@ class SingleOwner:
     """Another node runs the application, or may do so. Then neither systemd nor a person may start it here."""
     _is_able: bool = False
     """This node could run the application if no other node did."""
-    _lease_s: float | None = None
-    """When this node last had a lease. Before its first lease: when `poll` was first called."""
+    _leaseless_s: float | None = None
+    """Since when `poll` has seen no lease. The last poll with a lease says nothing: a steady module polls rarely."""
     _orphaned_s: float | None = None
 
     def displayed_state(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
@@ -79,12 +79,12 @@ class SingleOwner:
         Without a lease the last decision holds for PATIENCE_S, so a short loss of the network restarts nothing.
         """
         if not seen.has_lease:
-            self._lease_s = now_s if self._lease_s is None else self._lease_s
-            if now_s - self._lease_s <= PATIENCE_S:
+            self._leaseless_s = now_s if self._leaseless_s is None else self._leaseless_s
+            if now_s - self._leaseless_s <= PATIENCE_S:
                 return seen.allowed
             self.why, self._is_able, self.is_elsewhere = "this node hears no majority of the cluster", False, True
             return False
-        self._lease_s = now_s
+        self._leaseless_s = None
         self._is_able = seen.me in seen.able | seen.drained
         # An owner that cannot run the module any more must give its clients up before another node is chosen.
         chosen = min(seen.owners or seen.able, key=lambda node: (-self.priorities.get(node, 0), node), default=None)

@@ -89,8 +89,6 @@ class ApplicationFence(Controller):
 
         The result also has the groups of rules whose application may be starting. It is empty on a host without control
         groups.
-
-        Empty on a host without control groups.
         """
         with suppress(FarmError):  # Without control groups no script runs, and a check looks like any client.
             folders = [folder for groups in self._groups for folder in await groups.folders()]

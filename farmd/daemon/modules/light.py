@@ -105,6 +105,7 @@ class SingleInstance(Controller, Placement):
         self._strays = StraySweep(supervisor)
         self._groups, self._freezer = ApplicationGroups(supervisor, is_own=True), JobFreezer()
         self._is_killed = False
+        self._freeze_timer: asyncio.TimerHandle | None = None
         self._lease_ends_ns: int | None = None
         """When the lease ends, as the engine reported last; None before its first report."""
         self._waits_until_s = time.monotonic() + _BEGINS_S
@@ -149,6 +150,7 @@ class SingleInstance(Controller, Placement):
             await super().run()
         finally:
             hooks.cancel()
+            self._cancel_freeze()  # The job goes on while farmd restarts.
             self._announcer.stop()
 
     async def step(self) -> StepResult:
@@ -200,23 +202,28 @@ class SingleInstance(Controller, Placement):
         """Return the engine's report. Freeze the job if there is no lease, or if a silent engine's lease may have
         ended.
         """
-        timer = None
-        if self._lease_ends_ns is not None:
+        if self._lease_ends_ns is not None and self._freeze_timer is None:
             left_s = max((self._lease_ends_ns - boot_ns()) / 1e9, _ANSWER_S)
-            timer = asyncio.get_running_loop().call_later(left_s, self._freeze)
+            self._freeze_timer = asyncio.get_running_loop().call_later(left_s, self._freeze)
         report = await self._engine.glance()  # If this raises, the timer runs on.
-        if timer is not None:
-            timer.cancel()
+        self._cancel_freeze()
         self._lease_ends_ns = report.deadline_ns
         if not report.has_lease:
             self._freeze()
         return report
+
+    def _cancel_freeze(self) -> None:
+        """Stop the timer that freezes the job if the engine stays silent."""
+        if self._freeze_timer is not None:
+            self._freeze_timer.cancel()
+            self._freeze_timer = None
 
     def _freeze(self) -> None:
         """Freeze the processes of the module's application if it runs here and this node's lease has ended.
 
         A killed application is not frozen again: its stop scripts must run.
         """
+        self._cancel_freeze()
         machine = self._supervisor.machine
         if machine.runs and not self._is_killed and (self._lease_ends_ns or 0) <= boot_ns():
             self._freezer.set_frozen(True)
@@ -233,6 +240,8 @@ class SingleInstance(Controller, Placement):
                 # So that other nodes do not wait for this node.
                 await self._report_condition(report, self._waiting_condition("farmd has not begun to manage it"))
             return
+        if report.has_lease and not self._engine.goes_by_our_config(report):
+            return  # farmd is about to restart with the view's configuration, and decides then.
         self._announce(report)
         self._preference.update_priority(self._supervisor.checks.states_for_rules())
         self._preference.follow(time.monotonic(), seen)

@@ -23,6 +23,7 @@ from farmd.model.cluster.nodes import NodeId
 from farmd.model.cluster.unavailability import Unavailability
 from farmd.model.cluster.view import weights_table
 from farmd.model.network.rules import Group
+from farmd.modules import single_owner
 from farmd.modules.loops import LoopCounter
 from farmd.modules.machine import ModuleMachine, ModuleState, Readiness
 from farmd.modules.preference import STEP_DOWN
@@ -79,8 +80,10 @@ def test_a_blink_of_the_network_restarts_nothing_and_a_lost_node_stops() -> None
     owner = SingleOwner()
     owner.poll(0.0, OwnerSeen(NodeId(0), False, True, nodes(0), nodes(0, 1)), NAMES)
 
-    assert owner.poll(PATIENCE_S, OwnerSeen(NodeId(0), True, has_lease=False), NAMES)
-    assert not owner.poll(PATIENCE_S + 0.1, OwnerSeen(NodeId(0), True, has_lease=False), NAMES)
+    lost_s = 200.0  # The module has rested until then.
+    assert owner.poll(lost_s, OwnerSeen(NodeId(0), True, has_lease=False), NAMES)
+    assert owner.poll(lost_s + PATIENCE_S, OwnerSeen(NodeId(0), True, has_lease=False), NAMES)
+    assert not owner.poll(lost_s + PATIENCE_S + 0.1, OwnerSeen(NodeId(0), True, has_lease=False), NAMES)
     assert owner.why == "this node hears no majority of the cluster"
 
 
@@ -169,6 +172,43 @@ async def test_an_applications_steady_jobs_take_no_steps_until_something_changes
         engine.glance = asyncio.Event().wait
     await light.RestingInstances([job.module], engine).poll()
     assert job.module.wake.called is (news != "none")
+
+
+def running_job():
+    job = Job().started()
+    job.poll()
+    job.machine.finished("", 0.0)
+    assert job.machine.runs
+    return job
+
+
+def test_a_job_goes_on_while_farmd_is_slow_to_restart_for_a_new_configuration(monkeypatch):
+    monkeypatch.setattr(single_owner, "PATIENCE_S", -1)
+    job = running_job()
+    job.module._engine.goes_by_our_config = lambda _: False
+
+    assert job.poll() == {NodeId(0)}
+    assert (job.machine.allowed, job.machine.busy) == (True, None)
+
+
+@pytest.mark.parametrize("farmd_ends", [False, True])
+def test_a_silent_engine_freezes_the_job_unless_farmd_ends(monkeypatch, farmd_ends):
+    module = running_job().module
+    module._lease_ends_ns = 0
+
+    async def wait_for_engine():
+        async def glance():
+            if farmd_ends:
+                steps.cancel()
+            await asyncio.Event().wait()
+
+        module._engine.glance = glance
+        steps = asyncio.create_task(module.run())
+        await asyncio.sleep(0.1)
+
+    monkeypatch.setattr(light, "_ANSWER_S", 0.01)
+    asyncio.run(wait_for_engine())
+    assert module._freezer.is_frozen is not farmd_ends
 
 
 def test_nobody_else_starts_a_job_before_it_has_ended() -> None:
