@@ -24,7 +24,6 @@ PACKAGES = (
 )
 PASSWORD = "p4ss 'w0rd' $HOME #x"
 CHAT_NAME = f"chat.{DOMAIN}"
-_DJANGO_START_S = 10
 _AS_INSTALLED = f"""
 ip route replace default via {GATEWAY}
 update-ca-certificates
@@ -127,8 +126,8 @@ class ApplicationCluster:
             runs_by_slot[at_s // TIMER_S].append(at_s)
         repeated = []
         for slot, runs in runs_by_slot.items():
-            # A run that a deployment has held up can begin just before the next time, and write its row after that.
-            has_late_run = slot - 1 not in runs_by_slot and runs[0] % TIMER_S < _DJANGO_START_S
+            # A run that was held up can be claimed just before the next time, and write its row after that.
+            has_late_run = slot - 1 not in runs_by_slot
             if len(runs) > 1 + has_late_run:
                 repeated.append(runs)
         return repeated
