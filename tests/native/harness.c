@@ -31,8 +31,6 @@ static struct {
 #define farm_groups	 running.node->bitmaps
 #define farm_targets	 running.node->routes
 #define farm_neighbours	 (*running.node->macs)
-#define farm_deadline	 (*running.node->lease)
-#define farm_deadline_ns running.node->lease_ns
 
 #include "table.h"
 
@@ -65,6 +63,15 @@ void require(int condition, const char *rule)
 		return;
 	fprintf(stderr, "the filter broke a rule: %s\n", rule);
 	abort();
+}
+
+// Begins a run on `node`. Its deadline is copied, because deadline.h reads that before any macro could redirect it.
+static void begin_run(struct node *node)
+{
+	memset(&running, 0, sizeof(running));
+	running.node = node;
+	farm_deadline = *node->lease;
+	farm_deadline_ns = node->lease_ns;
 }
 
 static void *new_block(size_t bytes)
@@ -380,9 +387,8 @@ static __u32 run(int (*program)(struct xdp_md *), struct node *node, const struc
 	int result;
 
 	memset(&counts, 0, sizeof(counts));
-	memset(&running, 0, sizeof(running));
 	memset(ctx, 0, sizeof(*ctx));
-	running.node = node;
+	begin_run(node);
 	running.request = request;
 	running.counts = &counts;
 	running.explaining = program == farm_explain;
@@ -438,8 +444,7 @@ static void check_hidden(struct node *node, const struct request *request, const
 			reply->reason == FARM_DROP_NOT_OWNER;
 	__u32 verdict;
 
-	memset(&running, 0, sizeof(running));
-	running.node = node;
+	begin_run(node);
 	running.request = request;
 	running.explaining = 1;
 	running.hidden = frame;
@@ -490,8 +495,7 @@ void node_converse(struct node *node, __u64 seed)
 	int has_asked = 0;
 	__u32 slot;
 
-	memset(&running, 0, sizeof(running));
-	running.node = node;
+	begin_run(node);
 	slot = find_wait(m.hash);
 	if (slot != NO_SLOT)
 		wait_at(slot)->key.word = 0;
@@ -525,8 +529,7 @@ void node_limit(struct node *node, __u64 seed)
 	struct metered m = {.whose = whose_of(1, 0, 0), .client = address_of_ipv4(1)};
 	struct farm_client *client = NULL;
 
-	memset(&running, 0, sizeof(running));
-	running.node = node;
+	begin_run(node);
 	*limit = (struct farm_client_limit){2, seed % 3, seed & 4 ? BURST_NS : 0, seed % 7 == 0};
 	for (int i = 0; i < 128; i++) {
 		__u32 before, counted = 0;
@@ -568,8 +571,7 @@ void node_block(struct node *node, __u64 seed)
 	__u32 hint = is_ipv4(client) ? prefix_hint(client) : site_hint(client);
 	__u64 *bits = seed & 2 ? &farm_hints.hosts[host_hint(client).word] : &farm_hints.networks[hint / 64];
 
-	memset(&running, 0, sizeof(running));
-	running.node = node;
+	begin_run(node);
 	farm_hints.has_hosts = farm_hints.has_networks = 1;
 	*bits = ~0ULL;
 	require(!is_blocked(client), "a hint alone blocks nobody");
@@ -580,9 +582,13 @@ void node_block(struct node *node, __u64 seed)
 
 int node_renew(struct node *node, struct farm_lease_call *call)
 {
-	memset(&running, 0, sizeof(running));
-	running.node = node;
-	return farm_renew(call);
+	int result;
+
+	begin_run(node);
+	result = farm_renew(call);
+	*node->lease = farm_deadline;
+	node->lease_ns = farm_deadline_ns;
+	return result;
 }
 
 void guard(__u8 bits, int listened)
@@ -595,8 +601,7 @@ int node_replay(struct node *node, struct replay *replay)
 {
 	struct __sk_buff skb = {.cb = {replay->place, replay->ifindex}};
 
-	memset(&running, 0, sizeof(running));
-	running.node = node;
+	begin_run(node);
 	running.replay = replay;
 	return farm_replay(&skb);
 }
