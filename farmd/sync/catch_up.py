@@ -61,6 +61,9 @@ def catch_up(node: SyncNode, answers: Mapping[str, PeerVersions]) -> None:
             holders[path] = [name for name in sorted(answers) if answers[name].held.get(path) == record.newest]
             if not holders[path]:
                 tree.cause = f"no node that answers has it; it came from {record.newest.node}"
+            elif not set(holders[path]) <= set(tree.holders):
+                tree.cause = ""  # A fetch may take minutes, and the last failure says nothing about a new source.
+            tree.holders = tuple(holders[path])
     while sources := {path: names[0] for path, names in holders.items() if names}:
         try:
             _fetch(node, sources)

@@ -84,6 +84,8 @@ class SharedTree:
     """The directory has a release whose deployment is under way."""
     cause: str = ""
     """Why the last attempt to catch up, to reload or to publish by itself has failed."""
+    holders: tuple[str, ...] = ()
+    """The peers that had the newest version at the last attempt to catch up."""
 
     @property
     def path(self) -> str:

@@ -67,3 +67,20 @@ def test_without_a_sound_copy_the_path_stays_behind_and_says_why(agents):
     said = agents[2].poll()
     assert said["state"] == "behind"
     assert "checksum" in said["cause"]
+
+
+@pytest.mark.parametrize("has_new_source", [False, True])
+def test_a_cause_is_not_shown_while_the_node_fetches_from_a_new_source(agents, monkeypatch, has_new_source):
+    """`farmctl join` gives up if a cause stays."""
+    node, causes = agents[2].node, []
+    answers, _ = ask_others(node)
+    for agent in agents[:2]:
+        damage(agent, "site")
+    catch_up(node, {} if has_new_source else answers)
+    monkeypatch.setattr(
+        "farmd.sync.catch_up._fetch", lambda _, sources: causes.extend(node.trees[path].cause for path in sources)
+    )
+
+    catch_up(node, answers)
+
+    assert {bool(cause) for cause in causes} == {not has_new_source}
