@@ -124,12 +124,14 @@ class ApplicationCluster:
         runs_by_slot = defaultdict(list)
         for at_s in map(float, self.rows("SELECT extract(epoch FROM at) FROM orders_cleanup ORDER BY at")):
             runs_by_slot[at_s // TIMER_S].append(at_s)
-        repeated = []
+        repeated, taken = [], set(runs_by_slot)
         for slot, runs in runs_by_slot.items():
-            # A run that was held up can be claimed just before the next time, and write its row after that.
-            has_late_run = slot - 1 not in runs_by_slot
-            if len(runs) > 1 + has_late_run:
+            # A run that was held up writes its row after the next time, and can hold up the next run as much.
+            free_slots = [earlier for earlier in (slot - 2, slot - 1) if earlier not in taken]
+            if len(runs) > 1 + bool(free_slots):
                 repeated.append(runs)
+            elif len(runs) > 1:
+                taken.add(free_slots[0])
         return repeated
 
     def join(self, node):
