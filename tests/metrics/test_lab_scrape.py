@@ -79,8 +79,10 @@ def test_no_alert_that_clients_would_feel_fires_on_a_calm_farm(watched: Watched)
 
 def test_every_metric_is_fed_by_real_nodes(watched: Watched) -> None:
     for name, spec in CATALOGUE.items():
-        if name.startswith(("farm_member_hindered", "farm_mirror_", "farm_trial_", "farm_backup_", "farm_sync_")):
-            continue  # this farm has no dead application, no mirror and no shared path
+        if name.startswith(("farm_member_hindered", "farm_mirror_", "farm_trial_", "farm_backup_")):
+            continue  # this farm has no dead application and no mirror
+        if name.startswith(("farm_sync_", "farm_uploads_")):
+            continue  # nor a shared path or an upload folder
         if name in ("farm_greedy_client", "farm_client_limit_exceeded_total"):
             continue  # nor a greedy client or client_limits, which these have as labels
         series = f"{name}_count" if spec.kind is MetricType.HISTOGRAM else name

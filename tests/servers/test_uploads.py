@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """An upload folder on three servers with Debian 12's and 13's Syncthing, through mistakes, a new node and the proxy."""
 
+import json
 import re
 import subprocess
 import time
@@ -11,6 +12,7 @@ import pytest
 from farmd.base.errors import FarmError
 from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
+from farmd.metrics.catalogue import CATALOGUE
 from farmd.model.cluster.nodes import Power
 from tests.servers import uploading
 from tests.servers.installing import must
@@ -86,6 +88,18 @@ def test_the_files_of_all_nodes_are_merged_and_no_shared_path_has_them(lab):
     wait_healthy(lab)
     assert [folder_status(lab, node)["conflicts"] for node in NODES] == [0, 0, 0]
     assert "media" not in must(lab, "node1", "farmctl sync --dry-run")
+
+
+def test_each_node_has_the_folders_metrics(lab):
+    targets = json.loads(must(lab, "node1", "farmctl --json cluster metrics on"))["data"]["targets"]
+    wanted = {name for name in CATALOGUE if name.startswith("farm_uploads_")}
+
+    def exported(target):
+        scraped = lab.exec("client1", ["curl", "-s", f"http://{target}/metrics"]).stdout
+        return set(re.findall(rf'^(farm_uploads_\w+){{.*path="{FOLDER}"', scraped, re.MULTILINE))
+
+    Farm(lab).wait("all have them", lambda: [exported(targets[node]) for node in NODES] == [wanted] * len(NODES))
+    wait_healthy(lab)
 
 
 def test_syncthing_is_the_owners_and_reaches_only_the_nodes(lab):
