@@ -332,9 +332,12 @@ def _backend_rules(site: ProxySite) -> list[str]:
         backends = ProxyBackends.of(upstream)
         if_own = "if" if upstream.is_default else f"if {{ var(txn.farmd_site) -m str {backends.requests} }}"
         lines.append(f"use_backend {backends.streams} {if_own} farmd_stream")
-        if upstream.static:  # While no node's nginx runs, the application is asked.
-            is_static = f"METH_GET {{ path_beg {' '.join(upstream.static)} }} {{ nbsrv({backends.static}) gt 0 }}"
-            lines.append(f"use_backend {backends.static} {if_own} {is_static}")
+        if upstream.static:
+            use_static = f"use_backend {backends.static} {if_own} METH_GET {{ path_beg {' '.join(upstream.static)} }}"
+            # While no node's nginx runs, the application is asked.
+            lines.append(f"{use_static} {{ nbsrv({backends.static}) gt 0 }}")
+            # After a reload, the old process still answers its open connections, but its `nbsrv` is always 0.
+            lines.append(f"{use_static} {{ stopping }}")
         if not upstream.is_default:
             lines.append(f"use_backend {backends.requests} {if_own}")
     return lines

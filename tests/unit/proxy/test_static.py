@@ -6,15 +6,16 @@ import os
 import signal
 import socket
 import subprocess
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from dataclasses import replace
 
 import pytest
 
 from farmd.findings.catalogue.proxy import NGINX_MISSING, STATIC_PORT_TAKEN
+from farmd.lab.pool import read_head
 from farmd.proxy import static
 from farmd.proxy.plan import proxy_faults
-from tests.unit.proxy.rig import NETWORK, NODES, proxy_config, proxy_rig
+from tests.unit.proxy.rig import NETWORK, NODES, PORT, VIP, proxy_config, proxy_rig
 from tests.unit.waiting import until
 
 BLOG_PORT = 18030
@@ -75,6 +76,23 @@ async def test_files_come_from_nginx_on_the_nodes_that_serve_the_application():
         rig.servers["node1"].terminate()
         await asyncio.to_thread(rig.servers["node1"].wait)
         assert {(await rig.ask("GET", "/static/node.mjs", **HOST)).body for _ in range(10)} == {"node2"}
+
+
+async def test_a_connection_from_before_a_reload_still_gets_files():
+    async with static_site() as rig:
+        before = rig.proxies._proxies["proxy"]._reading.pid
+        reader, writer = await asyncio.open_connection(VIP, PORT)
+
+        async def get_file():
+            writer.write(b"GET /static/node.mjs HTTP/1.1\r\nHost: blog.example\r\n\r\n")
+            _, headers = await read_head(reader)
+            return await reader.readexactly(int(headers["content-length"])), headers.get("connection")
+
+        with closing(writer):
+            assert await get_file() == (b"node1", None)
+            await rig.reload()
+            await until(lambda: rig.proxies._proxies["proxy"]._reading.pid != before)
+            assert await get_file() == (b"node1", "close")
 
 
 @pytest.mark.parametrize("prefix", ["/static/", "/"])
