@@ -29,6 +29,8 @@ pytestmark = [pytest.mark.root, pytest.mark.lab]
 NODES = ["node1", "node2", "node3"]
 SESSIONS = 24
 """By each of the two VIPs."""
+JIFFY_OVER_S = 0.06
+"""By then a jiffy has ended, even at 100 Hz and with five late ticks."""
 RULES = "".join(
     f'\n[[rule]]\nname = "h3-{vip.version}"\nvip = "{vip}"\nprotocol = "udp"\nport = 443\naffinity = "client-ip-port"\n'
     for vip in (VIP, VIP6)
@@ -211,6 +213,7 @@ def test_a_udp_server_that_dies_keeps_no_clients(make_farm: MakeFarm) -> None:
         farm.wait("all answer", lambda: set(ask(farm, 60)) == set(NODES))
         processes["node2"].kill()
         processes["node2"].wait()
+        time.sleep(JIFFY_OVER_S)  # Within the jiffy in which it has last seen the server, the filter does not look.
         first = ask(farm, 20)
         farm.wait("node2's clients are given away", lambda: farm.buckets("node1")["node2"] == 0)
         then = ask(farm, 60)
@@ -218,7 +221,7 @@ def test_a_udp_server_that_dies_keeps_no_clients(make_farm: MakeFarm) -> None:
         farm.wait("node1 says so", lambda: any(one["text"].startswith(why) for one in farm.status("node1")["problems"]))
         stack.enter_context(running(farm, "node2", UDP_SERVER, "node2", str(VIP)))
         farm.wait_serving(NODES)
-    assert first["refused"] <= 5  # Only within the jiffy in which the filter has last seen the server.
+    assert first["refused"] == 0
     assert first["silence"] <= 3
     assert set(then) == {"node1", "node3"}
 
