@@ -5,6 +5,7 @@
 
 #include <linux/inet_diag.h>
 #include <linux/netlink.h>
+#include <netinet/tcp.h>
 #include <sys/socket.h>
 #include "hashkey.h"
 
@@ -60,7 +61,13 @@ static uint32_t census_bucket(const struct farm_hash *hash, const struct farm_ce
 	return farm_bucket_ipv6(hash, words, extra);
 }
 
-// Counts one socket by its bucket's state, and marks the bucket as used. Skips a socket that matches no rule.
+// Returns whether the application has closed the socket, and the client has acknowledged all data and the FIN.
+static int census_is_finished(const struct inet_diag_msg *socket_info)
+{
+	return socket_info->idiag_state == TCP_FIN_WAIT2 && !socket_info->idiag_inode;
+}
+
+// Marks a socket's bucket as used, and counts an unfinished socket by that bucket's state. Skips one without a rule.
 static void census_add(struct farm_census *census, const struct inet_diag_msg *socket_info)
 {
 	struct in6_addr vip = census_address(socket_info->idiag_family, socket_info->id.idiag_src);
@@ -76,6 +83,8 @@ static void census_add(struct farm_census *census, const struct inet_diag_msg *s
 	place = rule->group * FARM_BUCKETS + census_bucket(census->hash, rule, &client, socket_info->id.idiag_dport);
 	bit = 1 << place % 8;
 	census->used[place / 8] |= bit;
+	if (census_is_finished(socket_info))
+		return;
 	if (census->own[place / 8] & bit)
 		census->in_own++;
 	else if (census->held[place / 8] & bit)

@@ -28,7 +28,7 @@ from tests.support.reference_site import (
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
 
 STREAMS = (RequestKind.WEBSOCKET, RequestKind.EVENTS)
-LEFT_OVER = "ss -Htnipo state established sport = :443"
+LEFT_OVER = "ss -Htnipo state connected exclude time-wait sport = :443"
 
 
 @pytest.fixture(scope="module", params=["direct", "proxied"])

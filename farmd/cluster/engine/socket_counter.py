@@ -33,6 +33,8 @@ class SocketCounter:
 
     A socket in TIME-WAIT does not count: its client can only repeat its FIN, and a reset then does no harm.
     Nor does the socket by which a program here calls a VIP: its packets do not pass the filter.
+    A socket that the application has closed, and whose client has all data, only marks its bucket as used. The kernel
+    keeps it for a minute if the client leaves its end open, as browsers do, and no drain should wait for that.
     """
 
     def __init__(self, rules: Iterable[Rule], hash_key: bytes) -> None:

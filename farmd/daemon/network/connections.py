@@ -55,7 +55,7 @@ class Census:
     """A count of this node's connections at one moment: TCP sockets, UDP sessions, and what NAT passes on."""
 
     established: int
-    """The connections and UDP sessions whose packets this node accepts. Sockets in TIME-WAIT do not count."""
+    """The connections and UDP sessions whose packets this node accepts. `SocketCounter` says which sockets count."""
     held: int
     """The established connections whose bucket has moved to another node. A drain waits for them."""
     forgettable: tuple[int, ...]

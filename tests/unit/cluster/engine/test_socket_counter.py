@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import random
+import socket
 from contextlib import closing
 from dataclasses import replace
 from ipaddress import ip_address
@@ -59,6 +60,23 @@ def test_neither_time_wait_nor_a_call_from_the_vip_itself_counts(host) -> None:
         assert client.recv(1) == b""
         client.close()
         assert any(host.run(counter.count, [CLOSED]).used == (0,) for _ in range(1000))
+
+
+def test_a_connection_that_the_application_has_closed_keeps_its_bucket_but_does_not_count(host) -> None:
+    """A browser leaves its end of a spare connection open, so the kernel keeps the socket for a minute."""
+    counter = SocketCounter([ANY_PORT], farms.KEY)
+    all_held = [Bitmaps(0, (1 << BUCKETS) - 1)]
+    with closing(Service(host, str(VIP4))) as service:
+        client, server = service.connect(str(VIP4), "10.1.0.1")
+        server.shutdown(socket.SHUT_WR)
+        assert client.recv(1) == b""
+        client.send(b"?")  # It acknowledges the FIN.
+        assert server.recv(1) == b"?"
+        still_reading = host.run(counter.count, all_held)
+        server.close()
+        closed = host.run(counter.count, all_held)
+    assert still_reading.held == 1
+    assert closed == replace(still_reading, held=0)
 
 
 def test_connections_behind_a_balancer_are_counted_by_port(host) -> None:
