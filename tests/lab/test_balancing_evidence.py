@@ -66,6 +66,10 @@ def test_a_frozen_server_of_another_protocol_goes_out_and_loses_its_connections_
         client = netns.in_namespace(site.visitors_namespace, lambda: socket.create_connection((str(VIP), port), 10))
         return stack.enter_context(client)
 
+    def owner_of(client):
+        address, client_port = client.getsockname()
+        return farm.lab.api("node1").explain(address, client_port, str(VIP), port, "tcp").data["owner"]
+
     def is_out():
         with suppress(OSError):
             connect()
@@ -92,12 +96,15 @@ def test_a_frozen_server_of_another_protocol_goes_out_and_loses_its_connections_
 
         assert FAILS in farm.problems("node3")
         if moved == "all":
+            farm.wait("node3 has given up its buckets", lambda: farm.share("node3", moved)["share"] < 0.02)
+            moving = [client for client in stuck if owner_of(client) != "node3"]  # Those of its last 2 % stay.
             time.sleep(3)  # Their last message has to be a second old.
+            assert moving
+            assert all(map(is_reset, moving))
         else:
             farm.wait("new clients go elsewhere", lambda: not farm.share("node3", moved)["buckets"])
             assert {connect().recv(9) for _ in range(20)} == {b"node1", b"node2"}
-        lost = sum(map(is_reset, stuck))
-        assert lost >= len(stuck) - 2 if moved == "all" else lost == 0  # Those of its last 2 % stay.
+            assert not any(map(is_reset, stuck))
         assert not any(map(is_reset, others))
         assert {percent(farm, node, moved) for node in NODES[:2]} == {100}
 
