@@ -8,6 +8,7 @@ from contextlib import suppress
 from farmd.base.errors import FarmError, Refused
 from farmd.base.phrases import duration
 from farmd.client import Answer, Client
+from farmd.findings.catalogue.member_commands import COMMAND_OVERTAKEN
 from farmd.findings.catalogue.operations import LEAVES_ANYWAY, NOT_AGREED, UNDRAIN_TIMED_OUT
 from farmd.model.answers import FarmStatus, Operation
 from farmd.model.cluster.nodes import SILENT, MemberState
@@ -83,7 +84,13 @@ def _undrain_and_wait(client: Client, node: str) -> Answer[Operation]:
         before = client.status().data
         has_left, is_leaving = _has_left(before, node), _is_leaving(before, node)
         is_joining = not is_leaving and _member_state(before, node) == MemberState.JOINING
-    answer = client.ready(node)
+    try:
+        answer = client.ready(node)
+    except Refused as error:
+        # A node that shuts down can leave again before farmd has seen that the undrain was carried out.
+        if is_leaving and COMMAND_OVERTAKEN.matches(error) and _is_leaving(client.status().data, node):
+            raise LEAVES_ANYWAY.error(node=node) from error
+        raise
     if has_left or (is_joining and answer.data["accepted"]):
         # A server outside of the farm cannot end its own drain.
         return client.ready(node) if _comes_back_drained(client, node) else answer

@@ -21,6 +21,7 @@ from farmd.client import Answer, Client
 from farmd.config.module.values import ModuleConfig, PairConfig
 from farmd.daemon.policy.status import LocalFacts, farm_status
 from farmd.findings.catalogue.health import CLUSTER_UNHEALTHY, SELF_GONE
+from farmd.findings.catalogue.member_commands import COMMAND_OVERTAKEN
 from farmd.findings.catalogue.mirrors import MODULE_SPLIT_BRAIN
 from farmd.findings.catalogue.modules import PEER_STOPPED
 from farmd.findings.catalogue.operations import LEAVES_ANYWAY
@@ -160,6 +161,16 @@ def test_ready_fails_for_a_server_that_shuts_down(nodes: dict[str | None, MagicM
     looks = [{"phase": "serving", "members": [], "problems": each} for each in (leaves, [], leaves)]
     nodes[None].status.side_effect = [MagicMock(data=each) for each in looks]
     with raises_kind(LEAVES_ANYWAY, node="node2"):
+        undrain(SESSION, "node2")
+
+
+@pytest.mark.parametrize("is_leaving_again", [True, False])
+def test_an_overtaken_ready_names_the_shutdown_that_overtook_it(nodes, is_leaving_again):
+    leaves = [{"text": "node2 leaves the cluster", "values": {"node": "node2"}, "is_departure": True}]
+    looks = [{"phase": "serving", "members": [], "problems": each} for each in (leaves, leaves * is_leaving_again)]
+    nodes[None].status.side_effect = [MagicMock(data=each) for each in looks]
+    nodes[None].ready.side_effect = COMMAND_OVERTAKEN.error(command="ready")
+    with raises_kind(LEAVES_ANYWAY if is_leaving_again else COMMAND_OVERTAKEN):
         undrain(SESSION, "node2")
 
 
