@@ -20,7 +20,7 @@ from hypothesis import HealthCheck, settings
 # A machine that does something else meanwhile may take any time for an example.
 settings.register_profile("farmd", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("farmd")
-pytest.register_assert_rewrite("tests.support", "tests.mirror.support", "tests.packet.rig")
+pytest.register_assert_rewrite("tests.support", "tests.mirror.support", "tests.packet.rig", "tests.servers.wordpress")
 
 _BPF_MAP_CREATE = 0
 _BPF_MAP_TYPE_ARRAY = 2

@@ -158,9 +158,16 @@ def wait_database(lab, node):
     Farm(lab).wait("the database answers", lambda: not lab.server(node).run(ask).returncode, seconds=120)
 
 
+def wait_copied(lab, url, nodes):
+    """The copy of an upload is asynchronous: other nodes have the file a moment after its answer."""
+    name = url.rpartition("/")[2]
+    Farm(lab).wait(f"{name} is copied", lambda: all(curl(lab, url, node=node) == name for node in nodes), seconds=5)
+
+
 def test_deployments_fail_no_request_and_a_power_cut_loses_no_upload_and_no_login(lab, request):
     count = 20 if request.config.getoption("--rotate") is None else 4
     urls = [upload(lab, f"from-{node}.txt", node) for node in NODES]
+    wait_copied(lab, urls[-1], NODES)
     assert_kept(lab, urls, NODES)
     assert "404" in curl(lab, f"{SITE}/wp-content/uploads/.stignore")
     switched = lab.server("node2").path(f"/var/www/wordpress/{PLUGIN}")
@@ -176,6 +183,7 @@ def test_deployments_fail_no_request_and_a_power_cut_loses_no_upload_and_no_logi
         with under_load(lab):
             is_deployed = last.result().returncode == 0
             urls.append(upload(lab, "alone.txt", "node2"))
+            wait_copied(lab, urls[-1], ["node3"])
             assert_kept(lab, urls, ["node2", "node3"])
             lab.power("node1", Power.ON)
             wait_healthy(lab)
