@@ -13,8 +13,10 @@ pytestmark = pytest.mark.lab
 
 @pytest.fixture(scope="module")
 def watched(module_servers, package, tmp_path_factory):
-    lab = module_servers(3, clients=1, packages=database.PACKAGES)
+    lab = module_servers(3, clients=1, packages=(*database.PACKAGES, "syncthing"))
     open_shop(lab, package)
+    must(lab, "node1", "install -d -o www-data -g www-data /srv/uploads")
+    must(lab, "node1", "farmctl module add nginx --name website --uploads /srv/uploads --yes; farmctl status --wait")
     folder = tmp_path_factory.mktemp("monitoring")
     with monitored(lab, folder, "node3") as watched, customers(lab, folder, 10):
         yield watched
