@@ -165,8 +165,9 @@ class ReplicaSnapshot:
         if failure and time.monotonic() < self._failure_ends_s:
             self._queue_work(lambda: self._remove_because(failure))
         if self._work is not None:
-            await asyncio.wait({self._work}, timeout=_WAIT_S)
-            if not self._work.done():
+            # Only this task counts: a status may queue its check as soon as this task has ended.
+            _, unfinished = await asyncio.wait({self._work}, timeout=_WAIT_S)
+            if unfinished:
                 return False
         self._awaited = None
         self._is_restored = False

@@ -308,6 +308,18 @@ async def test_what_a_crash_left_of_a_half_made_snapshot_is_removed(tmp_path: Pa
     assert kept.exists() is is_complete
 
 
+async def test_a_status_at_the_end_of_a_snapshot_does_not_refuse_the_resync(tmp_path):
+    (tmp_path / "snapshot").write_bytes(encode_slot(MirrorRecord(MIRROR, NodeId(1), consistent=True), 0))
+    snapshot = ReplicaSnapshot(tmp_path, replace(CONFIG, directories=(Directory(str(tmp_path / "data")),)))
+
+    snapshot._queue_work(lambda: time.sleep(0.05))
+    making = asyncio.create_task(snapshot.make(None))
+    while not making.done():
+        await snapshot.poll()
+        await asyncio.sleep(0)
+    assert making.result()
+
+
 async def test_a_resync_from_the_log_goes_by_the_administrators_limit(tmp_path: Path) -> None:
     """Without `slowdown` no throttle repeats the limit."""
     rates: list[int] = []
