@@ -358,7 +358,7 @@ def test_systemd_never_gives_up() -> None:
         if unit["Service"].get("Restart") == "always":
             kept.add(path.name)
             assert unit["Unit"].get("StartLimitIntervalSec") == "0", path
-    assert kept == {"farmd.service", "farm-web.service", "farm-drain.service"}
+    assert kept == {"farmd.service", "farm-web.service", "farm-drain.service", "farm-uploads@.service"}
 
 
 def test_an_engine_that_fails_for_want_of_descriptors_does_not_end_farmd(monkeypatch: pytest.MonkeyPatch) -> None:
