@@ -63,7 +63,7 @@ class AppFile(Table):
     """Runs on each node when that has got another release, before the processes restart. What it builds stays on its
     node."""
     migrate: AppCommand = ""
-    """Runs once for each new release, on the first node, after `prepare`. No rollback undoes it."""
+    """Runs once for each new release, on the first node to get it, after `prepare`. No rollback undoes it."""
     static: Annotated[dict[str, ReleaseFolder], Field(max_length=MAX_ENTRIES)] = Field(default={})
     """Folders of the application that nginx serves, by the beginning of the URL's path: `{ "/static/" =
     "staticfiles" }`."""

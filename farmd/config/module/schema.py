@@ -338,7 +338,7 @@ class BackupTable(Table):
     `/var/lib/farmd/restores`."""
     shared: bool = False
     """The cluster's upload folders, and its shared paths that the standby has, are arguments of `command`, too.
-    `farmctl apply DIR --restore` brings them back."""
+    `farmctl apply DIR --restore` brings them back. The releases of applications and stacks are left out."""
 
     def value(self) -> BackupSettings:
         """Return the table as a frozen value."""
