@@ -185,7 +185,7 @@ class LocalFarm:
         daemon.add(ApplicationSecrets(config, engine, self._eligibility, nodes, supervisors, holder, emit))
         daemon.add(ApplicationUnits(config, emit))
         daemon.add(ComposeStacks(config, emit))
-        daemon.add(LibvirtGuests(config, self._modules.standby_replica, emit))
+        daemon.add(LibvirtGuests(config, self._modules, emit))
         gate = self._modules.prerequisites.sync_gate
         daemon.add(SharedPaths(config, configs.current.ring, engine, self._eligibility, daemon, gate))
         daemon.add(UploadFolders(config, self._hash_key, engine, self._eligibility, nodes, emit))

@@ -87,6 +87,13 @@ def recorded_modules() -> set[str]:
     return {file.stem for file in RECORDS.glob("*.json")}
 
 
+def mark_as_copy(name: str) -> None:
+    """Record that the other node has become the primary of the module `name`, so this node's guest is only a copy."""
+    record = load_record(name)
+    if record and not record.is_copy:
+        write_value(replace(record, is_copy=True), _record_file(name))
+
+
 def forget(name: str) -> None:
     """Forget the former module `name`. A standby also undefines its guest, whose stale disks must not be started."""
     record = load_record(name)

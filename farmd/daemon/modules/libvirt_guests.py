@@ -6,10 +6,10 @@ from __future__ import annotations
 import asyncio
 import json
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import cast
+from typing import Protocol, cast
 
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.net.codec import to_json
@@ -28,10 +28,22 @@ from farmd.libvirt.virsh import Domain
 from farmd.model.cluster.nodes import Role
 from farmd.model.libvirt_needs import GuestNeeds, GuestObstaclesData
 from farmd.model.runtime.callers import AccessRole
+from farmd.model.runtime.events import ModuleEventType
+from farmd.modules.machine import ModuleState, Readiness
 
 _COMPARE_S = 60.0
 """So often a standby looks for an edit in its own libvirt. A change in the replica is seen at the next step."""
 _ASK_S = 20.0
+
+
+class Standbys(Protocol):
+    """Says of which modules this node is the standby."""
+
+    def standing_of(self, name: str) -> tuple[ModuleState, Readiness]:
+        """Return the state and readiness of the module `name` on this node."""
+
+    def standby_replica(self, name: str) -> Path | None:
+        """Return where the first directory of the module `name` lies if this node is its ready standby; else None."""
 
 
 class LibvirtGuests(Controller):
@@ -39,16 +51,16 @@ class LibvirtGuests(Controller):
 
     name = "guests"
     every_s = 2.0
+    wakes_on = (ModuleEventType.STANDBY,)
 
-    def __init__(self, config: FarmConfig, standby_replica: Callable[[str], Path | None], emit: EmitEvent) -> None:
-        """`standby_replica` returns where a module's first directory lies if this node is its standby, or else None."""
+    def __init__(self, config: FarmConfig, standbys: Standbys, emit: EmitEvent) -> None:
         super().__init__(emit)
         self.routes = (
             ApiRoute("/v1/guest-needs", "GuestNeeds", _obstacles, "POST", AccessRole.ADMIN, is_command=False),
         )
         self._config = config
         self._me = config.me.name
-        self._standby_replica = standby_replica
+        self._standbys = standbys
         modules = config.modules if config.me.role is Role.NODE else ()
         self._modules = [module for module in modules if module.libvirt and module.is_on(self._me)]
         self._taken: dict[str, tuple[int, int]] = {}
@@ -88,7 +100,10 @@ class LibvirtGuests(Controller):
     def _follow_primary(self, module: ModuleConfig) -> None:
         """Define the guest of `module` as its replica has it, if this node is the standby. Raises OSError."""
         assert module.libvirt is not None
-        replica = self._standby_replica(module.name)
+        state, _ = self._standbys.standing_of(module.name)
+        if state is ModuleState.SECOND:  # The module can be removed before the replica is up to date.
+            definition.mark_as_copy(module.name)
+        replica = self._standbys.standby_replica(module.name)
         if replica is None or not (replica / DEFINITION_FILE).exists():
             self._taken.pop(module.name, None)
             return

@@ -1,22 +1,28 @@
 # SPDX-License-Identifier: Apache-2.0
 """A guest's definition, its module, its files and its saved memory, without libvirt."""
 
+import asyncio
 import json
 import os
 import subprocess
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from farmd.base.errors import ConfigError
 from farmd.config.module.reader import parse_module
 from farmd.config.module.writer import render_module
+from farmd.daemon.modules.libvirt_guests import LibvirtGuests
+from farmd.host import systemd
 from farmd.libvirt import definition, disks, needs, virsh
 from farmd.libvirt.definition import GuestDefinition
 from farmd.libvirt.domain_xml import DomainXml
 from farmd.libvirt.memory import MemorySeal, SavedMemory
 from farmd.libvirt.node_files import write_value
 from farmd.libvirt.virsh import Domain, GuestPower, power_of
+from farmd.model.cluster.nodes import Role
+from farmd.modules.machine import ModuleState, Readiness
 
 DISK = "<disk type='file' device='disk'><driver type='qcow2'/><source file='{}'/><target dev='vda'/></disk>"
 SYSTEM_DISK = DISK.format("/images/win.qcow2")
@@ -169,6 +175,27 @@ def test_edits_count_on_the_primary_also_while_it_is_stopped_and_not_on_the_stan
     guest.take_as_standby()
     definition.forget("win")
     assert (libvirt.text, definition.recorded_modules()) == ("", set())
+
+
+def test_a_former_primary_forgets_a_guest_that_is_removed_during_its_resync(tmp_path, monkeypatch):
+    monkeypatch.setattr(definition, "RECORDS", tmp_path / "records")
+    monkeypatch.setattr(systemd, "present", lambda: True)
+    libvirt = Libvirt(monkeypatch)
+    (tmp_path / "domain.xml").write_text("first")
+    GuestDefinition("win", Domain("win"), tmp_path).take_as_primary()
+    module = SimpleNamespace(name="win", libvirt="win", pair="a and b", is_on=lambda _: True)
+    resyncing = SimpleNamespace(
+        standing_of=lambda _: (ModuleState.SECOND, Readiness.TRANSIENT), standby_replica=lambda _: None
+    )
+
+    def step(*modules):
+        config = SimpleNamespace(me=SimpleNamespace(name="a", role=Role.NODE), modules=modules, groups=())
+        asyncio.run(LibvirtGuests(config, resyncing, print).step())
+
+    step(module)
+    assert libvirt.text
+    step()
+    assert not libvirt.text
 
 
 def test_disks_move_and_backing_files_are_copied_under_free_names(tmp_path, monkeypatch):
