@@ -91,7 +91,7 @@ def test_the_files_of_all_nodes_are_merged_and_no_shared_path_has_them(lab):
 
 
 def test_each_node_has_the_folders_metrics(lab):
-    targets = json.loads(must(lab, "node1", "farmctl --json cluster metrics on"))["data"]["targets"]
+    targets = json.loads(must(lab, "node1", "farmctl --json cluster metrics on 2>/dev/null"))["data"]["targets"]
     wanted = {name for name in CATALOGUE if name.startswith("farm_uploads_")}
 
     def exported(target):
