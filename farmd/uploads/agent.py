@@ -72,6 +72,8 @@ class UploadAgent:
         finally:
             signal.signal(signal.SIGTERM, signal.SIG_IGN)
             program.stop()
+            with suppress(OSError):  # On a full disk.
+                folder.note_last_arrivals()
 
     def _await_folder(self) -> OwnedFolder:
         """Return the prepared folder. Until that is possible, the status says why not."""

@@ -79,14 +79,24 @@ class OwnedFolder:
         elif not self._filled_mark.exists():
             replace_file(self._filled_mark, b"")
 
+    def note_last_arrivals(self) -> None:
+        """Remember that the index has `MANY_FILES` if the folder has, after Syncthing has ended. Raises OSError."""
+        if self._has_files(MANY_FILES):
+            self.note_file_count(MANY_FILES)
+
     def is_emptied(self) -> bool:
         """Return whether the folder has no file left, although its index has many."""
-        if not self._filled_mark.exists():
-            return False
+        return self._filled_mark.exists() and not self._has_files(1)
+
+    def _has_files(self, least: int) -> bool:
+        """Return whether the folder has `least` uploads or more."""
+        found = 0
         for name, entry in trees.walk(self.path, "", OWN_PATTERNS):
             if not (entry.is_dir(follow_symlinks=False) or trees.is_excluded(OWN_PATTERNS, name)):
-                return False
-        return True
+                found += 1
+                if found == least:
+                    return True
+        return False
 
     def become_owner(self) -> None:
         """Enter the folder for what is set aside, and give up all rights but those of the owner. Raises OSError."""

@@ -57,6 +57,21 @@ def test_any_other_folder_begins_without_the_index(settings, media, folder, mist
     assert (media / ".stfolder").is_dir()
 
 
+@pytest.mark.parametrize(("files", "keeps_index"), [(MANY_FILES - 1, True), (MANY_FILES, False)])
+def test_files_that_have_arrived_since_the_last_status_count_for_an_emptied_folder(
+    settings, media, folder, files, keeps_index
+):
+    folder.note_file_count(1)
+    for number in range(1, files):
+        (media / f"{number}.jpg").touch()
+    folder.note_last_arrivals()
+
+    for upload in media.glob("*.jpg"):
+        upload.unlink()
+
+    assert (prepare(settings).syncthing_home / "index").exists() == keeps_index
+
+
 def test_another_cluster_does_not_get_the_index(settings, folder):
     assert not (prepare(replace(settings, share="other")).syncthing_home / "index").exists()
 
