@@ -156,6 +156,9 @@ def compare_faults(site: PoolSite, cases: list[str]) -> dict[str, Any]:
 def compare_cost(farm: Farm) -> dict[str, Any]:
     """Measure the requests a second by both ways, with HAProxy in its cheaper mode, tcp."""
     found = {}
+    # On a fast machine, sockets in TIME-WAIT would use up the ports of wrk or HAProxy, and so decide the rate.
+    for host in farm.lab.plan.client_hosts:
+        farm.lab.exec(host.name, ["sysctl", "net.ipv4.tcp_max_tw_buckets=1000"]).check_returncode()
     with _haproxy(farm) as address:
         for kind in _WRK_OPTIONS:
             rounds = [[_wrk(farm.lab, to, kind, seconds=1) for to in (VIP, address)] for _ in range(_COST_ROUNDS)]
