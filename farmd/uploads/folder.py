@@ -88,13 +88,13 @@ class OwnedFolder:
         """Return whether the folder has no file left, although its index has many."""
         return self._filled_mark.exists() and not self._has_files(1)
 
-    def _has_files(self, least: int) -> bool:
-        """Return whether the folder has `least` uploads or more."""
-        found = 0
+    def _has_files(self, least_count: int) -> bool:
+        """Return whether the folder has `least_count` uploads or more."""
+        upload_count = 0
         for name, entry in trees.walk(self.path, "", OWN_PATTERNS):
             if not (entry.is_dir(follow_symlinks=False) or trees.is_excluded(OWN_PATTERNS, name)):
-                found += 1
-                if found == least:
+                upload_count += 1
+                if upload_count == least_count:
                     return True
         return False
 
