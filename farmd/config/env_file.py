@@ -21,7 +21,15 @@ _BLANKS = re.compile(r"[ \t]*")
 _QUOTED_PART = re.compile(r"""'(?P<single>[^']*)'|"(?P<double>(?:[^"\\]|\\.)*)"|\\(?P<quote>')""", re.DOTALL)
 _LINE_END = re.compile(r"[ \t]*(?:#[^\n]*)?(?:\n|\Z)")
 _COMMENT = re.compile(r"[ \t]#.*")
-_REFERENCE = re.compile(r"(?<!\\)\$\{[A-Za-z_]\w*(?::?[-?+][^}]*)?\}")
+_REFERENCE = re.compile(
+    r"""(?<!\\)(?:
+        \$\{[A-Za-z_]\w*(?::?[-?+=][^}]*)?\}
+        | \$[A-Z_][A-Z0-9_]+\b | ^\$[A-Za-z_]\w*(?:$|/)
+        | \$\([A-Za-z/<][^)]*\) | `[A-Za-z/][^`]*`
+    )""",
+    re.VERBOSE,
+)
+"""`${NAME}`, `$NAME` and `$(command)`. A `$` among lower-case letters is mostly a part of a random password."""
 _ESCAPES = {"n": "\n", "r": "\r", "t": "\t", "\n": "", '"': '"', "\\": "\\", "$": "$", "`": "`"}
 _TYPOGRAPHIC_QUOTES = ("\u2018", "\u201a", "\u201c", "\u201e")
 
@@ -105,9 +113,9 @@ def _read_quoted(text: str, position: int) -> tuple[str, int]:
 
 
 def _refuse_reference(value: str) -> None:
-    """Raise `_Unclear` if `value` refers to another variable, which some tools replace and others do not."""
+    """Raise `_Unclear` if `value` has a variable or a command, which some tools replace and others do not."""
     if _REFERENCE.search(value):
         raise _Unclear(
-            "the value has ${NAME}, and farmd replaces no variables",
+            "the value has $NAME or $(COMMAND), and farmd replaces no variables and runs no commands",
             "Write the whole value. If these characters belong to it, put it in single quotes.",
         )

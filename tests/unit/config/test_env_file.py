@@ -64,6 +64,11 @@ def test_an_env_file_gives_the_same_values_however_it_was_saved(encoding, line_e
         ('KEY="{"a": "hunter2"}"', "closing quote"),
         ("KEY=\u201chunter2\u201d", "typographic"),
         ("KEY=hunter2${OTHER}", "replaces no variables"),
+        ("KEY=$OTHER", "replaces no variables"),
+        ("KEY=$other", "replaces no variables"),
+        ('KEY="postgres://hunter2:$DB_PASSWORD@db/shop"', "replaces no variables"),
+        ("KEY=$(cat hunter2)", "replaces no variables"),
+        ("KEY=`cat hunter2`", "replaces no variables"),
         ('KEY="hunter2${OTHER:-x}"', "replaces no variables"),
     ],
 )
