@@ -10,7 +10,7 @@ from ipaddress import ip_address
 from pathlib import Path
 
 from farmd.apps.translation import module_values
-from farmd.base.phrases import some_of
+from farmd.base.files.checkout import commit_note
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.base.terminal import printable
 from farmd.cli.cluster.firewall import offer_for_module
@@ -26,7 +26,8 @@ from farmd.model.rolling import APP_CHECK_S, ReleaseOrder
 from farmd.operations import archive, follower
 from farmd.operations.apps.deploy import AppOrder
 from farmd.operations.apps.plan import plan_release, show_plan
-from farmd.operations.apps.working_copy import commit_note, copy_release
+from farmd.operations.apps.working_copy import copy_release
+from farmd.operations.sync import left_out_text
 
 _KIND = "application"
 
@@ -52,7 +53,7 @@ def deploy_application(
             copied = copy_release(folder, is_built_on_nodes=bool(app.prepare), uploads=app.uploads)
             cleanup.callback(archive.remove_unpacked, str(copied.folder))
             if copied.left_out:
-                print_note(f"the release leaves out {printable(some_of(copied.left_out))}")
+                print_note(left_out_text(copied.left_out, is_whole=dry_run))
             note = release.note or commit_note(folder)
             release = replace(release, source=str(copied.folder), note=note, is_unpacked=True)
         if remote is not None:

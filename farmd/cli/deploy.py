@@ -166,7 +166,7 @@ def deploy(
             raise APPLICATION_OPTION_UNFIT.error(option="--vip", cause="it is only for an application")
         paths = [find_target(session, source, target)]
         if dry_run:
-            session.follow(sync(session, "compare", paths, source=source, owner=owner))
+            session.follow(sync(session, "compare", paths, source=source, owner=owner, is_exact=is_unpacked))
             return
         deployment = follower.begin(session, "deploy", replace(order, paths=paths))
         unpacked.pop_all()  # The deployment may outlast farmctl, and removes the files itself.

@@ -16,6 +16,7 @@ from pathlib import Path, PurePath
 from typing import Any
 
 from farmd.base import programs
+from farmd.base.files import checkout
 from farmd.base.files.mount_table import MountTable
 from farmd.compose import node_files
 from farmd.compose.engine import FOLDER_LABEL, PROJECT_LABEL, ContainerEngine, Described, service_of
@@ -30,7 +31,6 @@ _LEAST_COMPOSE = (2, 24, 4)
 _NODES_OWN = ("/dev", "/proc", "/sys", "/run", "/var/run", "/tmp", "/var/tmp", "/var/log", "/usr", "/lib", "/etc/ssl")
 """A bind mount from here gives a container something of the node that it runs on."""
 _ENGINES_OWN = ("/var/lib/docker", "/var/lib/containers")
-_NEVER = (".git", ".hg", ".svn")
 _ASK_S = 60.0
 _FOLLOWING_BYTES = 1 << 20
 """A larger file that containers may write holds data, and no settings."""
@@ -128,14 +128,31 @@ def node_paths(stack: Stack) -> list[str]:
     )
 
 
+def private_names(stack: Stack) -> set[str]:
+    """Return the names in the folder of `stack` that belong to no release, because the stack runs without them."""
+    folder = Path(stack.folder)
+    mounted = (stack.in_folder(path) for path in (*stack.given_paths(), *stack.data_binds))
+    compose_files = [path for path in folder.glob("*compose*.y*ml") if path.is_file()]
+    needed = {".env", *(path.name for path in compose_files), *(str(name) for name in mounted if name is not None)}
+    # The release is also the folder that a removal gives back. `compose config` merges what `env_file`, `extends` and
+    # `include` name, and does not tell those names.
+    for path in compose_files:
+        words = set(re.findall(r"[\w./-]+", path.read_text(errors="replace")))
+        needed.update(os.path.normpath(word) for word in words if os.path.isfile(folder / word))
+    return checkout.left_out(folder, needed=needed)
+
+
 def write_release(stack: Stack, target: Path, mirrored: Collection[str]) -> None:
     """Make the release of `stack` in the new folder `target`, without the data whose places are `mirrored` already."""
     folder = Path(stack.folder)
+    private = private_names(stack)
+
+    def is_left_out(path: Path) -> bool:
+        name = path.relative_to(folder)
+        return str(name) in private or not _is_released(path, is_data=str(stacks.PROJECT_FOLDER / name) in mirrored)
 
     def left_out(above: str, names: Sequence[str]) -> list[str]:
-        """Return those of the `names` in the folder `above` that are not for the release."""
-        inner = stacks.PROJECT_FOLDER / Path(above).relative_to(folder)
-        return [name for name in names if not _is_released(Path(above, name), is_data=str(inner / name) in mirrored)]
+        return [name for name in names if is_left_out(Path(above, name))]
 
     project = target / stacks.PROJECT_FOLDER
     shutil.copytree(folder, project, symlinks=True, ignore=left_out)
@@ -151,7 +168,7 @@ def _is_released(path: Path, *, is_data: bool) -> bool:
     status = path.lstat()
     if is_data:
         return stat.S_ISREG(status.st_mode) and status.st_size <= _FOLLOWING_BYTES
-    return path.name not in _NEVER and stat.S_IFMT(status.st_mode) in (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK)
+    return stat.S_IFMT(status.st_mode) in (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK)
 
 
 def files_digest(stack: Stack) -> str:
@@ -190,5 +207,5 @@ def _files_below(top: Path) -> Iterator[Path]:
     if top.is_file():
         yield top
     for above, folders, files in os.walk(top):
-        folders[:] = [name for name in folders if name not in _NEVER]
+        folders[:] = [name for name in folders if name not in checkout.REPOSITORIES]
         yield from (Path(above, name) for name in files)

@@ -8,13 +8,15 @@ import shutil
 import tempfile
 from collections.abc import Iterable
 from contextlib import closing
+from itertools import takewhile
 from pathlib import Path, PurePosixPath
 from typing import IO
 
 from farmd.base.errors import reason
+from farmd.base.files.checkout import REPOSITORIES
 from farmd.base.phrases import in_bytes
 from farmd.base.terminal import printable
-from farmd.findings.catalogue.releases import ARCHIVE_NOT_UNPACKED, ARCHIVE_TOO_LARGE, BAD_ARCHIVE
+from farmd.findings.catalogue.releases import ARCHIVE_IS_CHECKOUT, ARCHIVE_NOT_UNPACKED, ARCHIVE_TOO_LARGE, BAD_ARCHIVE
 from farmd.operations.archive_formats import (
     MOST_BYTES,
     MOST_ENTRIES,
@@ -79,6 +81,7 @@ class _Unpacker:
     def run(self, entries: Iterable[ArchiveEntry]) -> str:
         """Extract `entries`, and return the archive's single top-level folder, or "" if it has none."""
         names: list[PurePosixPath] = []
+        repositories = set()
         size = 0
         for count, entry in enumerate(entries, 1):
             name = _safe_entry_path(entry.name)
@@ -87,13 +90,19 @@ class _Unpacker:
                 cause = f"it holds more than {in_bytes(MOST_BYTES)} or {MOST_ENTRIES:,} files"
                 raise ARCHIVE_TOO_LARGE.error(cause=cause)
             first_piece = read_piece(entry.contents) if entry.contents else b""
-            if not _is_added_by_macos(name, first_piece):
+            if not set(name.parts).isdisjoint(REPOSITORIES):
+                repositories.add(PurePosixPath(*takewhile(lambda part: part not in REPOSITORIES, name.parts)))
+            elif not _is_added_by_macos(name, first_piece):
                 names.append(name)
                 self._extract_entry(entry, name, first_piece)
         for name, mode in self._folders.items():
             (self._top / name).chmod(mode | 0o700)
         is_wrapped = names and names[0] in self._folders and all(name.is_relative_to(names[0]) for name in names)
-        return "/".join(names[0].parts) if is_wrapped else ""
+        inner = "/".join(names[0].parts) if is_wrapped else ""
+        # Only git can tell which of a checkout's files are private, and it must not run on what a CI token has sent.
+        if PurePosixPath(inner) in repositories:
+            raise ARCHIVE_IS_CHECKOUT.error()
+        return inner
 
     def _extract_entry(self, entry: ArchiveEntry, name: PurePosixPath, piece: bytes) -> None:
         """Create the folder, link or file for `entry` at the path `name`. `piece` is its first, already read data."""

@@ -127,6 +127,7 @@ def run_release_order(cluster: Clients, order: ReleaseOrder, *, is_first: bool =
     pace = RollPace(order.check_timeout_seconds, order.within_seconds, order.force)
     noun = _NOUNS[order.action]
     wanted = {name: getattr(order, name) for name in ("source", "owner", "version", "note", "accept")}
+    wanted["is_exact"] = order.is_unpacked
     rollout = None
     try:
         # The release ends first, so a node that could not go back in its turn does so before it gets clients.

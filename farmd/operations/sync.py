@@ -11,7 +11,8 @@ from typing import Any
 
 from farmd.base.envelope import envelope
 from farmd.base.errors import error_from
-from farmd.base.phrases import counted, in_bytes, listed
+from farmd.base.phrases import counted, in_bytes, listed, some_of
+from farmd.base.terminal import printable
 from farmd.findings.catalogue.sync import SYNC_AGENT_STARTING
 from farmd.model.sync import SyncStep
 from farmd.operations import clock
@@ -87,6 +88,13 @@ class FollowedJob:
         return Progress("done", text, outcome="done", kind="result", answer=answer)
 
 
+def left_out_text(names: Sequence[str], *, is_whole: bool) -> str:
+    """Return the remark that a release lacks the files `names` of its folder. Unless `is_whole`, it names a few."""
+    if is_whole:
+        return "the release leaves out:" + "".join(f"\n  {printable(name)}" for name in names)
+    return f"the release leaves out {printable(some_of(names))}"
+
+
 def _step_lines(step: SyncStep, *, is_whole: bool) -> Iterator[tuple[str, Any]]:
     """Yield the lines to print for a sync job's `step`, each with its kind of `Progress`.
 
@@ -102,6 +110,8 @@ def _step_lines(step: SyncStep, *, is_whole: bool) -> Iterator[tuple[str, Any]]:
             yield from ((f"  {change['kind']:<11} {change['name'] or '.'}", "result") for change in shown)
             if more := values["count"] - len(shown):
                 yield f"  and {more:,} more", "result"
+        case "left-out":
+            yield left_out_text(values["names"], is_whole=is_whole), "remark"
         case "deployed-spared":
             stay = f"{values['folder']} is deployed, so its changes stay on {node}: {values['names']}"
             yield f"{stay}. To publish them anyway, run `farmctl sync {shlex.quote(values['folder'])}`", "remark"

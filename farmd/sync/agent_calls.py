@@ -36,6 +36,8 @@ class SyncRequest:
     """The rolling operation that steers the job from node to node. Its discard undoes only what it tried to publish."""
     prefers_turns: Annotated[bool, SPARSE] = False
     """Only report the step `needs-turns`, if a rolling operation would serve clients better."""
+    is_exact: Annotated[bool, SPARSE] = False
+    """`source` is an archive's content or a finished release, so nothing is left out of it."""
 
 
 class SyncAgentCall(DeclaredCall[Reply]):

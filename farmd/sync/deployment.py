@@ -11,6 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from farmd.base.errors import reason
+from farmd.base.files import checkout
 from farmd.base.files.links import real_path
 from farmd.config.shared_paths import overlap
 from farmd.findings.catalogue.releases import NO_SUCH_OWNER
@@ -23,7 +24,7 @@ from farmd.findings.catalogue.sync import (
 )
 from farmd.sync import application, trees
 from farmd.sync.agent_calls import SyncRequest
-from farmd.sync.changes import Changes
+from farmd.sync.changes import Changes, readable
 from farmd.sync.coordinator import LOCK_S, CommitCoordinator, NodeStep
 from farmd.sync.in_use import below
 from farmd.sync.manifest import Manifest
@@ -124,16 +125,17 @@ class ReleaseJob:
             raise SYNC_PATH_UNFIT.error(path=tree.path, state=loss, me=node.me)
         with node.failing(tree.path):
             source = self._source()
+            left_out = self._left_out(source)
             owner = _owner(self._request.owner, node.me)
-            manifest = self._all.transaction.record(tree, source, lambda files: files.release(base, self._site, owner))
+            manifest = self._all.transaction.record(
+                tree, source, lambda files: files.release(base, self._site, owner, left_out)
+            )
             changes = manifest.changes_since(base)
         report_changes(self._all.report, tree, changes, is_first=False)
         return manifest, changes
 
     def _source(self) -> Path:
-        """Return the real path of the folder to deploy. Raises FarmError if it is missing, empty or
-        overlaps the site.
-        """
+        """Return the real path of the folder to deploy. Raises FarmError if it is missing or overlaps the site."""
         requested = self._request.source
         try:
             source = real_path(Path(requested))
@@ -143,11 +145,20 @@ class ReleaseJob:
             cause = f"{self._node.me} has no such directory"
         elif overlap(source, self._tree.live.real):
             cause = f"it overlaps {self._tree.path}, which clients are served from"
-        elif not trees.has_entries(source, self._tree.live.patterns) and "empty" not in self._request.accept:
-            cause = "it is empty, so it would erase the site"
         else:
             return source
         raise NOT_A_RELEASE.error(source=requested, cause=cause)
+
+    def _left_out(self, source: Path) -> set[str]:
+        """Report and return the names in `source` that are not for the nodes. Raises FarmError if no other remains."""
+        left_out = set() if self._request.is_exact else checkout.left_out(source)
+        if left_out:
+            self._all.report("left-out", names=sorted(map(readable, left_out)))
+        remaining = (name for name in os.listdir(source) if name not in left_out)
+        is_empty = all(trees.is_excluded(self._tree.live.patterns, name) for name in remaining)
+        if is_empty and "empty" not in self._request.accept:
+            raise NOT_A_RELEASE.error(source=self._request.source, cause="it is empty, so it would erase the site")
+        return left_out
 
 
 def _owner(given: str, me: str) -> tuple[str, str] | None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import stat
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from pathlib import Path
 
 from farmd.base.errors import FarmError
@@ -51,6 +51,7 @@ class TreeRecorder:
         self._site = ""
         self._new_owner: tuple[str, str] | None = None
         self._released: Manifest | None = None
+        self._left_out: Collection[str] = ()
 
     def whole(self) -> Manifest:
         """Record the whole source directory in the store, and return its manifest."""
@@ -74,13 +75,16 @@ class TreeRecorder:
                     edits[name] = self._directory(fd)._replace(data=old.data)
         return base.edited(edits)
 
-    def release(self, base: Manifest, site: str, owner: tuple[str, str] | None = None) -> Manifest:
+    def release(
+        self, base: Manifest, site: str, owner: tuple[str, str] | None = None, left_out: Collection[str] = ()
+    ) -> Manifest:
         """Return the manifest `base` with its directory `site` replaced by the contents of the source directory.
 
         A checkout has new times and the SELinux labels of a home folder, and neither is a change. `site` keeps its
         permissions; a new one gets those of the directory above it. With `owner`, a user's and a group's name, `site`
-        and all in it belong to them.
+        and all in it belong to them. The source's names `left_out` are skipped.
         """
+        self._left_out = left_out
         self._new_owner = owner
         self._site = site
         self._released = base
@@ -134,6 +138,8 @@ class TreeRecorder:
             with trees.opened(self._source, name) as fd, os.scandir(fd) as entries:
                 for child in entries:
                     if trees.is_excluded(self._patterns, trees.joined(shared, child.name)):
+                        continue
+                    if trees.joined(name, child.name) in self._left_out:
                         continue
                     if child.is_dir(follow_symlinks=False):
                         folders.append(child.name)

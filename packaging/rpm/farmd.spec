@@ -4,7 +4,7 @@ Name: farmd
 Version: @VERSION@
 Release: 1
 Summary: @SUMMARY@
-License: Apache-2.0 AND (BSD-2-Clause OR GPL-2.0-only) AND MIT AND MIT-0 AND BSD-3-Clause AND ISC AND PSF-2.0
+License: Apache-2.0 AND (BSD-2-Clause OR GPL-2.0-only) AND MIT AND MIT-0 AND BSD-3-Clause AND ISC AND PSF-2.0 AND MPL-2.0
 AutoReqProv: no
 # RHEL 9's python3 is 3.9.
 Requires: ((python3 >= @OLDEST_PYTHON@ with python3 < @TOO_NEW_PYTHON@) or python3.12)

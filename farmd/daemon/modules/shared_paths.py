@@ -289,6 +289,7 @@ class SharedPaths(Controller):
         owner: str = "",
         roll: str = "",
         prefers_turns: bool = False,
+        is_exact: bool = False,
     ) -> Mapping[str, Any]:
         """Start a job on shared paths: publish, compare, rollback, discard or deploy.
 
@@ -303,7 +304,7 @@ class SharedPaths(Controller):
             raise UNKNOWN_SYNC_WORD.error(name="action", word=f"{action!r} with a source", known=["deploy"])
         by = commanded_by() or ""
         sync_request = calls.SyncRequest(
-            paths, accept, note[:200], by, scan, version, source, owner, roll, prefers_turns
+            paths, accept, note[:200], by, scan, version, source, owner, roll, prefers_turns, is_exact
         )
         return await self._call_agent(calls.BeginSyncJob(action, sync_request))
 

@@ -73,3 +73,7 @@ DEPLOYMENT_DIED = refusal(
     "The nodes go back in turn, unless the version was published. See `farmctl history` and `farmctl status`",
     raises=FarmError,
 )
+ARCHIVE_IS_CHECKOUT = BAD_ARCHIVE.variant(
+    text="it has a repository such as .git at its top, so it may also have private files such as .env",
+    remedy="Nothing has changed. Send `git archive HEAD`, or an archive of only the files that the nodes should get",
+)

@@ -105,7 +105,8 @@ def show_plan(cluster: Clients, plan: AppPlan, source: str) -> Steps[None]:
     if commands:
         yield Progress("plan", f"a deployment runs {listed(commands)} as {layout.user(app.name)}", kind="result")
     if plan.has_release:
-        yield from sync(cluster, "compare", [str(layout.folder(app.name))], source=source, owner=layout.user(app.name))
+        paths, owner = [str(layout.folder(app.name))], layout.user(app.name)
+        yield from sync(cluster, "compare", paths, source=source, owner=owner, is_exact=True)
     else:
         yield done("nothing was changed")
 

@@ -29,6 +29,7 @@ from farmd.operations import archive
 from farmd.operations.clients import Clients
 from farmd.operations.module_change import nodes_of
 from farmd.operations.progress import Progress, Steps, slow_call, warnings_of
+from farmd.operations.sync import left_out_text
 
 
 def stack_modules(texts: Mapping[str, str]) -> dict[str, stacks.ComposeSettings]:
@@ -140,6 +141,7 @@ def write_release(stack: Stack, earlier: Stack | None) -> Steps[str]:
     """
     mirrored = {data.place for data in (earlier or stack).data_mounts()}
     mirrored.update(_data_of_others(stack))
+    yield from name_left_out(stack, is_whole=False)
     target = archive.make_private_folder() / "files"
     try:
         with reading_folder(Path(stack.folder)):
@@ -148,6 +150,14 @@ def write_release(stack: Stack, earlier: Stack | None) -> Steps[str]:
         archive.remove_unpacked(str(target))
         raise
     return str(target)
+
+
+def name_left_out(stack: Stack, *, is_whole: bool) -> Steps[None]:
+    """Yield a remark on the private files in the folder of `stack`, which no node gets. Raises FarmError."""
+    with reading_folder(Path(stack.folder)):
+        names = sorted(reading.private_names(stack))
+    if names:
+        yield Progress("left-out", left_out_text(names, is_whole=is_whole), values={"names": names}, kind="remark")
 
 
 def _data_of_others(stack: Stack) -> Iterator[str]:

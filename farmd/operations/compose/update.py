@@ -9,6 +9,7 @@ from pathlib import Path
 
 from farmd.apps.translation import module_values
 from farmd.base.errors import FarmError
+from farmd.base.files.checkout import commit_note
 from farmd.base.phrases import listed
 from farmd.base.terminal import printable
 from farmd.compose import reading, review
@@ -20,7 +21,6 @@ from farmd.findings.catalogue import stacks as findings
 from farmd.model.rolling import ReleaseOrder
 from farmd.operations import archive, follower
 from farmd.operations.apps.plan import module_texts
-from farmd.operations.apps.working_copy import commit_note
 from farmd.operations.clients import Clients
 from farmd.operations.compose import release
 from farmd.operations.compose.deploy import KIND_NAME, StackOrder, released_stack, require_holder, restart_notice
@@ -65,6 +65,8 @@ def update_stacks(
             yield Progress("unchanged", f"{name}: nothing that its containers get has changed", kind="remark")
             continue
         changed[name] = stack, earlier
+        if dry_run:
+            yield from release.name_left_out(stack, is_whole=True)
         yield Progress("plan", printable("\n".join(_differences(name, stack, earlier))), kind="remark")
     restarted = [name for name, (stack, earlier) in changed.items() if stack.is_mirrored and earlier]
     if dry_run or (operator.is_present and not operator.yes):

@@ -100,3 +100,17 @@ def test_a_change_in_a_mirrored_folder_is_noticed(stack, tmp_path):
 def test_what_is_the_nodes_own_stays_out_of_the_mirror(source, tmp_path):
     config = shop(web={"volumes": [bind(source, "/x")]}).config
     assert reading.data_binds(config, ["web"], tmp_path) == []
+
+
+def test_a_release_has_only_those_ignored_files_that_the_stack_needs(stack, tmp_path):
+    texts = {
+        ".gitignore": "*.env\nconf/\n*.sql\ncompose.override.yaml\n",
+        "compose.override.yaml": "services:\n  web:\n    env_file: ./web.env\n",
+        **dict.fromkeys(("web.env", "staging.env", "dump.sql"), "private"),
+    }
+    for name, text in texts.items():
+        (tmp_path / "shop" / name).write_text(text)
+    release(stack)
+
+    needed = {"compose.yaml", "compose.override.yaml", ".env", "web.env", "app.conf", "conf/site", ".gitignore"}
+    assert files(stacks.release_folder("shop") / "project").keys() == needed

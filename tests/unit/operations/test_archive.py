@@ -9,7 +9,7 @@ import zipfile
 
 import pytest
 
-from farmd.findings.catalogue.releases import ARCHIVE_NOT_READ, ARCHIVE_TOO_LARGE, BAD_ARCHIVE
+from farmd.findings.catalogue.releases import ARCHIVE_IS_CHECKOUT, ARCHIVE_NOT_READ, ARCHIVE_TOO_LARGE, BAD_ARCHIVE
 from farmd.operations import archive
 from tests.raising import raises_kind, raises_variant
 
@@ -232,3 +232,17 @@ def test_another_format_is_named(scratch, project, command, name):
 
 def test_a_first_name_is_not_taken_for_a_compression(scratch):
     assert files_in(unpacked(tar_of({"BZh9.html": b"page"}))[0]) == {"BZh9.html": b"page"}
+
+
+@pytest.mark.parametrize("command", ["tar -C dist -c build", "tar -C dist/build -c ."])
+def test_a_whole_checkout_is_refused_and_a_library_loses_its_repository(project, scratch, command):
+    output_of(project, "git init -q dist/build/bin")
+    release, _ = unpacked(output_of(project, command))
+    assert (release / "bin/start").exists()
+    assert not (release / "bin/.git").exists()
+    archive.remove_unpacked(str(release))
+
+    output_of(project, "git init -q dist/build")
+    with raises_variant(ARCHIVE_IS_CHECKOUT):
+        unpacked(output_of(project, command))
+    assert not any(scratch.iterdir())

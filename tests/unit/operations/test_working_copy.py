@@ -5,7 +5,8 @@ import subprocess
 
 import pytest
 
-from farmd.operations.apps.working_copy import commit_note, copy_release
+from farmd.base.files.checkout import commit_note
+from farmd.operations.apps.working_copy import copy_release
 
 LOCAL = ".env .env.local venv/pyvenv.cfg node_modules/a/index.js shop/__pycache__/a.pyc"
 

@@ -375,3 +375,29 @@ def test_agents_that_have_just_started_can_open_their_gates_during_a_deployment(
 
     assert all(agent.node.versions().is_sure for agent in cluster.agents)
     job.end("abort")
+
+
+@pytest.mark.parametrize("is_archive", [False, True])
+def test_the_private_files_of_a_checkout_reach_no_node_and_an_archive_is_taken_whole(cluster, release, is_archive):
+    private = [".env", "css/notes.txt"]
+    for name in private:
+        (release / name).write_text("DB_PASSWORD=hunter2")
+    (release / ".gitignore").write_text("*.txt\n")
+    if not is_archive:
+        subprocess.run(["git", "init", "-q", release], check=True)
+
+    job = Deploying(cluster.agents[0], release, is_exact=is_archive)
+    if not is_archive:
+        assert job.until("left-out")["names"] == [".env", ".git", "css/notes.txt"]
+    job.until("prepared")
+    assert job.end("commit") is None
+
+    for agent in cluster.agents:
+        assert (agent.site / "index.html").read_text() == "second"
+        assert [name for name in (*private, ".git") if (agent.site / name).exists()] == (private if is_archive else [])
+
+
+def test_a_checkout_with_only_private_files_does_not_erase_the_site(cluster, tmp_path):
+    subprocess.run(["git", "init", "-q", tmp_path / "new"], check=True)
+
+    assert Deploying(cluster.agents[0], tmp_path / "new").ended.exception(60).finding == "not-a-release"
