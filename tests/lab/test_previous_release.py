@@ -20,7 +20,6 @@ NODES = ["node1", "node2", "node3"]
 
 
 @pytest.mark.parametrize("commit", recordings.UPGRADABLE)
-@pytest.mark.rotates(1)
 def test_a_cluster_is_upgraded_while_it_serves_and_fails_over_meanwhile(
     make_farm: MakeFarm, tmp_path: Path, commit: str
 ) -> None:

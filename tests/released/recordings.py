@@ -23,9 +23,10 @@ FORMAT_2 = "80bd2e1d"
 FORMAT_3 = "f4aa1ade"
 FORMAT_4 = "8c51dd8b"
 FORMAT_5 = "43bfc5d9"
-RECORDED = (FORMAT_2, FORMAT_3, FORMAT_4, FORMAT_5)
+FORMAT_6 = "7227c079"
+RECORDED = (FORMAT_2, FORMAT_3, FORMAT_4, FORMAT_5, FORMAT_6)
 """What these have stored opens for ever. Format 1 has other files: see `test_first_release`."""
-UPGRADABLE = RECORDED[-2:]
+UPGRADABLE = RECORDED[-1:]
 """The releases whose clusters are upgraded while they serve."""
 PREVIOUS = RECORDED[-1]
 _NAMED_BY_USERS = {"pairs", "resources", "settings", "datagrams_dropped", "mounted", "copies", "here"}

@@ -159,7 +159,7 @@ def test_the_versions_of_a_shared_path_are_there(tmp_path, last):
 
 
 @pytest.mark.parametrize("node", ["node1", "node2"])
-@pytest.mark.parametrize("release", [recordings.FORMAT_4, recordings.FORMAT_5])
+@pytest.mark.parametrize("release", [recordings.FORMAT_4, recordings.FORMAT_5, recordings.FORMAT_6])
 def test_the_packed_versions_of_a_shared_path_are_there(tmp_path, release, node):
     """`tests/acceptance` rolls back to a version of the latest release."""
     state = recordings.unpack(release, tmp_path) / node / "var/lib/farmd"

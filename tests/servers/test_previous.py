@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A cluster of the last release but one is upgraded while PostgreSQL serves, fails over, and goes back.
+"""A cluster of the previous release is upgraded while PostgreSQL serves, fails over, and goes back.
 
-`tests/acceptance` upgrades the latest release.
 The tests with the fixture `lab` are the steps of one story, in their order.
 """
 
@@ -28,7 +27,7 @@ pytestmark = pytest.mark.lab
 
 @pytest.fixture(scope="module")
 def previous() -> Path:
-    return recordings.package(recordings.UPGRADABLE[0])
+    return recordings.package()
 
 
 @pytest.fixture(scope="module")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A cluster of the previous release that has a proxy is upgraded under clients, and its nginx then sees them."""
+"""A cluster of the previous release that has a proxy is upgraded under clients, and its nginx still sees them."""
 
 import pytest
 
@@ -32,6 +32,5 @@ def test_the_upgrade_fails_no_request_and_leaves_the_clients_addresses_in_the_lo
             site.run("node1", "farmctl upgrade /var/tmp/new.deb")
             wait_proxied(site)
             site.farm.wait("no finding is left", lambda: not any(map(site.farm.problems, site.nodes)), seconds=120)
-            # The HAProxy of the previous release gives each of its open connections one more answer.
             site.farm.wait("only clients are logged", lambda: logs_only_clients(site, crowd), seconds=60)
         assert failed(crowd.all_views()) == []
