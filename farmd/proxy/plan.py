@@ -81,9 +81,10 @@ def plan(wanted: ReadyOptions, config: FarmConfig, failing: Collection[str] = ()
 
 def _affinity_note(config: FarmConfig, application: str) -> str:
     """Return a note on whether the proxy before `application` will keep each visitor on one node."""
-    affinities = {rule.affinity for module in config.modules if module.name == application for rule in module.rules}
-    affinities |= {module.request_affinity for module in config.modules if module.name == application}
-    if affinities.isdisjoint(WITH_SESSIONS):
+    modules = [module for module in config.modules if module.name == application]
+    affinities = {rule.affinity for module in modules for rule in module.rules}
+    affinities |= {module.request_affinity for module in modules if module.proxied_ports}
+    if affinities and affinities.isdisjoint(WITH_SESSIONS):
         return (
             "a visitor's requests may reach any node. If sessions live on one node, add `cookie` to the [proxy] table"
         )

@@ -103,6 +103,7 @@ frontend site
     http-request set-var(txn.first) rand({draws}),concat(,txn.farmd_draw),map({first_choices},own){if_drawn}{more_rules}
     default_backend {default_backend}
 {frontend_lines}
+    http-request set-var(txn.farmd_visitor) src unless {{ var(txn.farmd_visitor) -m found }}
     acl farmd_stream req.hdr(upgrade) -m found
     acl farmd_stream req.hdr(accept) -m beg text/event-stream
 {choose_backend}
@@ -353,7 +354,7 @@ def _backend_sections(site: ProxySite, upstream: Upstream, routings: Routings) -
     prefer_drawn = _PREFER_DRAWN
     balance = "leastconn"
     if keeps_addresses(upstream):  # A consistent hash is the same in all proxies, and moves few clients at a change.
-        balance = f"hash src,ipmask({_ADDRESS_MASKS[upstream.affinity]})\n    hash-type consistent"
+        balance = f"hash var(txn.farmd_visitor),ipmask({_ADDRESS_MASKS[upstream.affinity]})\n    hash-type consistent"
         prefer_own = prefer_for_files = prefer_drawn = ""
     common = {"balance": balance, "port": upstream.port, "prefer_drawn": prefer_drawn}
     text = _BACKENDS.format(
@@ -398,13 +399,16 @@ def _server_lines(
 def _forwarded_rules(trusted_proxies: Sequence[str]) -> list[str]:
     """Return the HAProxy rules that accept forwarding headers from `trusted_proxies` only, and delete forged ones.
 
-    Behind a trusted proxy, they also set `src` to the client's address.
+    Behind a trusted proxy, they also set `src` to the client's address. If none is named, a CDN may still stand in
+    front. The address that a request claims then chooses among the serving nodes, and counts for nothing else.
     """
-    lines = []
-    unless = ""
     if trusted_proxies:
-        lines += [f"acl is_trusted src {network}" for network in trusted_proxies]
+        lines = [f"acl is_trusted src {network}" for network in trusted_proxies]
         unless = " unless is_trusted"
+    else:
+        # The first one: some CDNs and cloud balancers append an address of their own after the visitor's.
+        lines = ["http-request set-var(txn.farmd_visitor) req.hdr_ip(x-forwarded-for,1)"]
+        unless = ""
     lines += [f"http-request del-header {header}{unless}" for header in _FORGEABLE]
     scheme = "%[ssl_fc,iif(https,http)]"
     lines.append(f"http-request set-header X-Forwarded-Proto {scheme} unless {{ req.hdr(x-forwarded-proto) -m found }}")

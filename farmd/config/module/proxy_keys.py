@@ -7,7 +7,7 @@ A proxy takes the place of the application's rules, so each key that acts throug
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 
 from farmd.config.module.proxying import proxies_before
@@ -43,12 +43,18 @@ def with_inherited_keys(
             modules.append(replace(module, client_limits=_sparing_trusted_proxies(limits, module)))
         elif module.proxied_ports:
             affinities = {rule.affinity for rule in stored_rules[module.name] if rule not in module.rules}
-            # The wider one keeps both promises.
-            affinity = next((kind for kind in reversed(WITH_SESSIONS) if kind in affinities), Affinity.CLIENT_IP_PORT)
-            modules.append(replace(module, request_affinity=affinity))
+            modules.append(replace(module, request_affinity=_request_affinity(affinities)))
         else:
             modules.append(module)
     return list(map(_with_steady_clients, modules))
+
+
+def _request_affinity(of_replaced_rules: Collection[Affinity]) -> Affinity:
+    """Return the affinity of an application's requests. Without any rule, as in a `[site]`, it is a rule's default."""
+    if not of_replaced_rules:
+        return Affinity.CLIENT_IP
+    # The wider one keeps both promises.
+    return next((kind for kind in reversed(WITH_SESSIONS) if kind in of_replaced_rules), Affinity.CLIENT_IP_PORT)
 
 
 def _with_steady_clients(module: ModuleConfig) -> ModuleConfig:

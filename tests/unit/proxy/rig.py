@@ -16,6 +16,7 @@ from types import SimpleNamespace
 from unittest.mock import patch
 
 from farmd.base.net import tls
+from farmd.config.module.proxy_keys import with_inherited_keys
 from farmd.config.module.proxying import behind_proxies
 from farmd.config.module.reader import parse_module
 from farmd.daemon.network.proxies import NodeProxies
@@ -35,9 +36,12 @@ NODES = ("node1", "node2", "node3")
 
 
 def proxy_config(
-    folder, settings="", ports=(PORT,), nodes=NODES, affinity=Affinity.CLIENT_IP_PORT, sites=(), has_to=True
+    folder, settings="", ports=(PORT,), nodes=NODES, affinity=Affinity.CLIENT_IP_PORT, sites=(), has_to=True, me=0
 ):
-    """A cluster whose group 0 is that of the application `shop`. The groups of `sites`, texts by name, begin at 2."""
+    """A cluster whose group 0 is that of the application `shop`. The groups of `sites`, texts by name, begin at 2.
+
+    All have the `affinity`. With None, each has the one that a cluster gives it.
+    """
     rules = "".join(f"[[rule]]\nport = {port}\n" for port in ports)
     to = f'to = "shop:{APPLICATION_PORT}"' if has_to else ""
     text = f'[proxy]\n{to}\n{settings}\n[[vip]]\naddress = "192.0.2.100"\n{rules}'
@@ -48,11 +52,13 @@ def proxy_config(
     config = farms.config(folder)
     members = [replace(node, addresses=(ip_address(f"{NETWORK}.{node.id + 1}"),)) for node in config.members]
     names = ("shop", "proxy", *sites)
+    stored = [proxy, shop, *others]
+    modules = with_inherited_keys(stored, behind_proxies(stored), has_filter=True)
     return replace(
         config,
-        me=members[0],
+        me=members[me],
         members=tuple(member for member in members if member.name in nodes),
-        modules=tuple(behind_proxies([proxy, replace(shop, request_affinity=affinity), *others])),
+        modules=tuple(replace(module, request_affinity=affinity or module.request_affinity) for module in modules),
         vips=proxy.vips,
         groups=tuple(Group(index, name) for index, name in enumerate(names)),
         weights=config.weights[:1] * len(names),
@@ -189,6 +195,13 @@ class ProxyRig:
         """Who answers so many requests, one after the other."""
         return Counter([(await self.ask(*request, **options)).node for _ in range(count)])
 
+    def close(self):
+        for listener in self.listeners.values():
+            listener.close()
+        if hasattr(self, "haproxy"):
+            os.killpg(self.haproxy.pid, signal.SIGKILL)
+            self.haproxy.wait()
+
     def seen(self, method, path):
         """How often each node's application has got this request."""
         each = self.applications.items()
@@ -206,8 +219,4 @@ async def proxy_rig():
             with patch("farmd.host.systemd.begin_reload", rig.reload):
                 yield rig
         finally:
-            for listener in rig.listeners.values():
-                listener.close()
-            if hasattr(rig, "haproxy"):
-                os.killpg(rig.haproxy.pid, signal.SIGKILL)
-                rig.haproxy.wait()
+            rig.close()

@@ -198,12 +198,27 @@ def test_a_key_without_effect_is_refused_when_it_is_new_and_reported_when_it_is_
         ("{ port = 8000 }", "", Affinity.CLIENT_IP),
         ('{ port = 80 }, { port = 443, affinity = "client-network" }', "", Affinity.CLIENT_NETWORK),
         ('{ port = 443, affinity = "client-ip-port" }, { port = 25 }', "", Affinity.CLIENT_IP_PORT),
+        ("{ port = 25, affinity = 'client-ip-port' }", "", Affinity.CLIENT_IP),
         ("{ port = 8000 }", ', cookie = "node"', Affinity.CLIENT_IP_PORT),
     ],
 )
 def test_requests_get_the_affinity_of_the_replaced_rules_unless_a_cookie_keeps_sessions(rule, setting, affinity):
     config = cluster(SHOP.replace("{ port = 8000 }", rule), FRONT.replace('8000"', f'8000"{setting}'))
     assert [upstream.affinity for upstream in upstreams(config.modules[1], config.modules)] == [affinity]
+
+
+@pytest.mark.parametrize(
+    ("more", "affinity"),
+    [
+        ("", Affinity.CLIENT_IP),
+        (f'{VIP}rule = [{{ port = 8000, affinity = "client-ip-port" }}]', Affinity.CLIENT_IP_PORT),
+    ],
+)
+def test_a_site_keeps_its_visitors_unless_a_rule_for_its_port_says_otherwise(more, affinity):
+    site = f'services = ["shop"]\nsite = {{ hosts = ["shop.example"], port = 8000 }}\n{more}'
+    config = cluster(site, FRONT.replace('to = "shop:8000"', ""))
+    assert [upstream.affinity for upstream in upstreams(config.modules[1], config.modules)] == [affinity]
+    assert ({rule.port for rule in config.rules}, list(idle_keys(config.modules))) == ({80, 443}, [])
 
 
 async def nodes_by_visitor(rig, visitors):
