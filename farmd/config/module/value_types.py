@@ -153,6 +153,13 @@ def _parse_uploads_path(value: object) -> str:
     return str(path)
 
 
+def _parse_data_name(value: object) -> str:
+    """Return an entry of `disposable` or `replicated` as text, with a path in its normal form."""
+    if type(value) not in (int, str) or value == "" or not str(value).isprintable():
+        raise refuse(f"is {shown(value)}, not a port, a volume or a folder", 'Write one such as 6379 or "cache".')
+    return str(Path(str(value)))
+
+
 def _parse_failback(value: object) -> bool | tuple[str, ...]:
     """Parse `failback`: a boolean, or a list of nodes, where an empty list is False. Else raise a validation error."""
     if isinstance(value, list) and all(isinstance(node, str) for node in value):
@@ -303,6 +310,7 @@ HostName = Annotated[str, PlainValidator(_parse_host_name)]
 StaticPrefix = Annotated[str, PlainValidator(_parse_static_prefix)]
 StaticFolder = Annotated[str, PlainValidator(_parse_static_folder)]
 UploadsPath = Annotated[str, PlainValidator(_parse_uploads_path)]
+DataName = Annotated[str, PlainValidator(_parse_data_name)]
 Failback = Annotated[bool | tuple[str, ...], PlainValidator(_parse_failback)]
 AgentName = Annotated[str, PlainValidator(_validate_agent)]
 AgentParameter = Annotated[str, PlainValidator(_parse_agent_parameter)]
