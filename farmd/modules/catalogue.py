@@ -89,6 +89,8 @@ class ReadyModule:
     """Mode `mirror`: files that are not replicated, as packages own them, and have to be the same on both nodes."""
     local: tuple[str, ...] = ()
     """Mode `mirror`: what it writes for its own server, beside the module's `local`."""
+    users: str = ""
+    """Mode `mirror`: a shell command that prints the accounts whose files a file server keeps, one a line."""
     speaks: str = ""
     """The protocol that the TCP check speaks; see `ModuleCheck`."""
     opened_by: str = ""
@@ -192,6 +194,11 @@ def _matches_unit(entry: ReadyModule, unit: str) -> bool:
 def drill_script(services: Sequence[str]) -> str:
     """Return the templates' script that reads all data of one of `services` in a standby drill, or ""."""
     return _template_script(services, lambda entry: entry.trial)
+
+
+def users_script(services: Sequence[str]) -> str:
+    """Return the templates' command that prints the accounts whose files one of `services` keeps, or ""."""
+    return _template_script(services, lambda entry: entry.users)
 
 
 def checkpoint_script(services: Sequence[str]) -> str:

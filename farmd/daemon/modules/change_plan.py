@@ -17,6 +17,7 @@ from farmd.config.module.pair import check_directories, refuse_fixed_changes
 from farmd.config.module.reader import MODULE_FILE
 from farmd.config.module.values import ModuleConfig, PairConfig
 from farmd.config.toml_text import read_text
+from farmd.daemon.modules.file_users import refuse_unequal_users
 from farmd.daemon.modules.owners import owner_ids
 from farmd.daemon.modules.pair import PrimaryStandby
 from farmd.daemon.modules.plan import examine_other, no_failover_warning, refuse_closed_ports, refuse_unfit_standby
@@ -61,6 +62,7 @@ async def plan_change(
     if standby != here.peer:
         refuse_unfit_standby(config, standby)
         await refuse_closed_ports(config, standby, new.port)
+        await refuse_unequal_users(nodes, standby, module.name, module.services)
         lacking = list(new.directories)
         data["notes"].append(f"{here.peer} stops being the standby, and keeps its files as they are then")
         data["notes"] += [str(warning)] if (warning := no_failover_warning(config, module.name, new.nodes)) else []

@@ -21,11 +21,13 @@ from typing import NotRequired, TypedDict, cast
 
 from farmd.base.errors import FarmError
 from farmd.base.net.codec import to_json
+from farmd.base.phrases import some_of
 from farmd.base.programs import cut_off
 from farmd.client import module_path
 from farmd.compose.node_files import load_stack
 from farmd.config.mirror.reader import overlap
 from farmd.config.module.values import ModuleConfig
+from farmd.daemon.modules.file_users import unequal_users
 from farmd.daemon.modules.libvirt_guests import guest_findings
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
@@ -37,6 +39,7 @@ from farmd.findings.catalogue.footprint import (
     FOREIGN_LISTENER,
     LINKED_WRITES_NOT_MIRRORED,
     STANDBY_SETTINGS_DIFFER,
+    STANDBY_USERS_DIFFER,
     STANDBY_VERSION_DIFFERS,
     WRITES_NOT_MIRRORED,
 )
@@ -222,13 +225,16 @@ class FootprintMonitor(Controller):
         return []
 
     async def _compare_with_standby(self) -> list[Finding]:
-        """Return findings for the settings and packages that differ on the standby; none if it cannot be compared."""
+        """Return findings for the settings, packages and users that differ on the standby; none if it is away."""
         if not self._has_standby():
             return []
         ours, theirs = await asyncio.gather(installation(self._config), self.standby_installation())
         if theirs is None or theirs.get("updating"):
             return []
-        return installation_differences(ours, theirs, self._config.name, self._me, self._peer)
+        findings = installation_differences(ours, theirs, self._config.name, self._me, self._peer)
+        if owners := await unequal_users(self._nodes, self._peer, self._config.services):
+            findings.append(STANDBY_USERS_DIFFER(module=self._config.name, standby=self._peer, owners=some_of(owners)))
+        return findings
 
 
 class WrittenFiles:

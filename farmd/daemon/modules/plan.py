@@ -29,6 +29,7 @@ from farmd.config.module.value_types import MAX_ACCESS_LOGS
 from farmd.config.module.values import MIRROR_PORT, Balance, ModuleConfig, ModuleMode
 from farmd.config.shared_paths import SharedPath, overlap
 from farmd.config.toml_text import inline, tables
+from farmd.daemon.modules.file_users import refuse_unequal_users
 from farmd.daemon.modules.owners import owner_ids
 from farmd.daemon.modules.requests import (
     DirectoriesBody,
@@ -114,6 +115,7 @@ async def plan(
         await refuse_unfit_image(wanted.image, module_plan.directories[0])
     if wanted.other:
         await refuse_closed_ports(config, wanted.other, module_plan.mirror_port)
+        await refuse_unequal_users(nodes, wanted.other, name, [module_plan.unit])
         other_data = await examine_other(nodes, wanted.other, module_plan.directories, config.path)
         data["notes"].append(other_data.note)
         if manual := no_failover_warning(config, name, (config.me.name, wanted.other)):

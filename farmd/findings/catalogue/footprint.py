@@ -79,6 +79,25 @@ STANDBY_SETTINGS_DIFFER = error(
     logged_as="module.unfit",
     nodes_in="standby",
 )
+_SAME_NUMBERS = (
+    "Give them the same numbers on {standby} as here, with `useradd -u`, `usermod -u` or `groupmod -g`. `id NAME` "
+    "shows them"
+)
+STANDBY_USERS_DIFFER = error(
+    "standby-users-differ",
+    "module {module} would give files to the wrong people on {standby}, which lacks or has other numbers for {owners}",
+    _SAME_NUMBERS,
+    runbook="switchover-refused",
+    logged_as="module.unfit",
+    nodes_in="standby",
+)
+FILE_USERS_DIFFER = refusal(
+    "file-users-differ",
+    "module {module}",
+    "{standby} lacks or has other numbers for {owners}, so a failover would give files to the wrong people",
+    _SAME_NUMBERS,
+    runbook="switchover-refused",
+)
 STANDBY_VERSION_DIFFERS = warning(
     "standby-version-differs",
     "module {module} has another version of {packages} on {standby}",
@@ -90,7 +109,7 @@ LOSES_DATA = (DATA_NOT_MIRRORED, LINKED_WRITES_NOT_MIRRORED, CONTAINER_DATA_NOT_
 """With one of these errors, a module that moves leaves data behind."""
 WRITES_OUTSIDE = (WRITES_NOT_MIRRORED, CONTAINER_DATA_NOT_MIRRORED)
 """With one of these no drill passes, even if it is only a warning: the application may start well without its data."""
-STOPS_DRAIN = (*LOSES_DATA, IMAGE_MISSING, GUEST_UNPROTECTED, STANDBY_CANNOT_RUN_GUEST)
+STOPS_DRAIN = (*LOSES_DATA, STANDBY_USERS_DIFFER, IMAGE_MISSING, GUEST_UNPROTECTED, STANDBY_CANNOT_RUN_GUEST)
 STANDBY_LACKS = (*STOPS_DRAIN, STANDBY_SETTINGS_DIFFER)
 
 STANDBY_LACKS_FILES = refusal("standby-lacks-files", "{action}", "{cause}", "{remedy}", runbook="switchover-refused")
