@@ -4,6 +4,10 @@
 # The system's own interpreter by default: wheels and C modules are then built for what servers run.
 PYTHON ?= /usr/bin/python3
 BIN := .venv/bin
+# Installs what `.ci/packages` names for the target that calls it.
+SETUP = PYTHON="$(PYTHON)" .ci/setup $@
+# Runs a command to which the machine has no other programs than those.
+DECLARED = PYTHON="$(PYTHON)" $(BIN)/python -m tests.declared $@
 C_FILES := $(wildcard ebpf/*.[ch] cext/*.[ch] cext/*/*.[ch] bench/*/*.[ch] tests/*/*.[ch] tests/*/support/*.c tests/native/shim/*/*.h)
 # Tests start farmd thousands of times. Without bytecode on disk, each start compiles it.
 unexport PYTHONDONTWRITEBYTECODE
@@ -22,7 +26,7 @@ NOT_QUICK := $(foreach path,$(filter-out tests/checksum/%,$(FAST)) $(REAL),--qui
 # Every file stays in one worker, so that its tests may share a farm.
 TWO_AT_ONCE := -n 2 --dist loadfile --no-loadscope-reorder
 
-.PHONY: help demo test acceptance test-long test-changed check setup setup-all clean fuzz kernels mirror servers vms deb packages repository lock console docs figures pictures
+.PHONY: help demo test acceptance test-long test-changed check setup bare clean fuzz kernels mirror servers vms deb packages repository lock console docs figures pictures
 
 help:
 	@echo "make demo      three nodes, one virtual IP, on this machine: a drain, a pulled cable, a dead application (as root)"
@@ -37,65 +41,76 @@ help:
 	@echo "make fuzz      the filter against its oracle, 10 million packets, and ten minutes of libFuzzer"
 	@echo "make kernels   the packet tests and a tiebreaker on NFS under Debian's own kernel, in QEMU (as root)"
 	@echo "make vms       Debian 12 and 13 in QEMU: the README's commands, power cuts, SELinux (as root)"
+	@echo "make bare      the README's commands in a bare Debian 12 and 13, or in DEBIAN=13 (as root, 15 minutes each)"
 	@echo "make deb       the .deb for this machine's architecture, in dist/"
 	@echo "make packages  .deb and .rpm for x86-64 and arm64, in dist/release/"
 	@echo "make repository KEY=... URL=...  signed apt and dnf repositories, in dist/repository/"
 	@echo "make docs      the generated pages and diagrams in docs/, and the manual as a site in .build/manual"
 	@echo "make figures   measures docs/figures.md anew on an idle machine (as root, 120 minutes); ONLY='NAME...', RESUME=1"
 	@echo "make pictures  the screenshots in docs/console, from a lab under load (as root, seven minutes)"
-	@echo "make setup     packages, .venv, C and BPF; the others call it"
+	@echo "make setup     .venv with the tools of development, C and BPF, and what \`farmctl lab\` needs"
 	@echo "make clean     remove what was built, .venv included"
 
-demo: setup
+demo:
+	@$(SETUP)
 	@$(BIN)/farmctl lab demo
 
 test: check
-	@$(BIN)/pytest -q $(TWO_AT_ONCE) -m "not long and not real_time" $(FAST)
-	@packaging/build
-	@$(BIN)/python -m farmd.lab.serverdisk 13
-	@$(BIN)/pytest -q $(TWO_AT_ONCE) -m "not long" $(REAL)
+	@$(SETUP)
+	@$(DECLARED) $(BIN)/pytest -q $(TWO_AT_ONCE) -m "not long and not real_time" $(FAST)
+	@$(DECLARED) packaging/build
+	@$(DECLARED) $(BIN)/python -m farmd.lab.serverdisk 13
+	@$(DECLARED) $(BIN)/pytest -q $(TWO_AT_ONCE) -m "not long" $(REAL)
 
 acceptance: deb
-	@PYTHON="$(PYTHON)" .ci/setup package
+	@$(SETUP)
 	@$(BIN)/pytest -q --durations=10 $(TWO_AT_ONCE) -m "not real_time" tests/acceptance
 	@$(BIN)/pytest -q -m real_time tests/acceptance
 
-test-long: setup-all
+test-long: deb
+	@$(SETUP)
 	@$(BIN)/python -m tests.mirror.support.suites
 	@$(LONG) $(NOT_QUICK)
 
-test-changed: setup-all
+test-changed: deb
+	@$(SETUP)
 	@$(BIN)/python -m tests.mirror.support.suites
 	@$(LONG) $(NOT_QUICK) --changed $(if $(BASE),--base $(BASE))
 
-fuzz: setup
+fuzz:
+	@$(SETUP)
 	@$(BIN)/python -m tests.native.mutants
 	@$(BIN)/python -m tests.native.campaign
 	@$(BIN)/python -m tests.native.fuzz
 
-kernels: setup
+kernels:
+	@$(SETUP)
 	@$(BIN)/python -m tests.kernels.run
 	@$(BIN)/pytest -q tests/kernels/test_nfs_store.py
 
-mirror: setup
-	@PYTHON="$(PYTHON)" .ci/setup databases
+mirror:
+	@$(SETUP)
 	@$(BIN)/python -m tests.mirror.support.suites
 	@$(LONG) tests/mirror tests/checksum tests/sim/mirror
 
-console: setup
+console:
+	@$(SETUP)
 	@$(BIN)/pytest tests/browser
 
-deb: setup
+deb:
+	@$(SETUP)
 	@packaging/build
 
-packages: setup
-	@PYTHON="$(PYTHON)" .ci/setup package
+packages:
+	@$(SETUP)
 	@packaging/build --all
 
 repository: packages
+	@$(SETUP)
 	@packaging/repository "$(KEY)" "$(URL)"
 
-docs: setup
+docs:
+	@$(SETUP)
 	@$(BIN)/python -m tests.diagrams
 	@$(BIN)/python -m bench.figures
 	@$(BIN)/python packaging/dashboard.py
@@ -103,34 +118,38 @@ docs: setup
 	@$(BIN)/python packaging/manual.py --reference --check --site .build/manual
 
 figures: deb
-	@PYTHON="$(PYTHON)" .ci/setup package
-	@PYTHON="$(PYTHON)" .ci/setup figures
+	@$(SETUP)
 	@$(BIN)/python -m bench.measure $(if $(RESUME),--resume) $(ONLY)
 
 pictures: deb
+	@$(SETUP)
 	@$(BIN)/python -m tests.browser.pictures
 
-lock: setup
+lock:
+	@$(SETUP)
 	@$(BIN)/python packaging/lock.py
 
-servers: setup-all
+servers: deb
+	@$(SETUP)
 	@$(LONG) tests/servers
 
 vms: deb
+	@$(SETUP)
 	@$(BIN)/pytest -x -s tests/vms
 
-check: setup
+bare:
+	@$(SETUP)
+	@$(BIN)/python -m tests.bare $(DEBIAN)
+
+check:
+	@$(SETUP)
 	@$(BIN)/ruff check
 	@$(BIN)/ruff format --check
 	@$(BIN)/mypy
 	@$(if $(C_FILES),clang-format --dry-run -Werror $(C_FILES))
 
 setup:
-	@PYTHON="$(PYTHON)" .ci/setup
-
-setup-all: deb
-	@PYTHON="$(PYTHON)" .ci/setup package
-	@PYTHON="$(PYTHON)" .ci/setup databases
+	@$(SETUP)
 
 clean:
 	@rm -rf .venv .build build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis

@@ -15,7 +15,7 @@ class SuiteEntry:
     usual_s: int
     command: str
     tools: Mapping[str, str] = field(default_factory=dict)
-    """Programs that it needs and `make setup` does not install, with their packages."""
+    """Programs that it needs beyond a lab's, with their packages."""
 
 
 _KEEPALIVED = {"keepalived": "keepalived"}

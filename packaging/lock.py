@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Writes the locks: exact versions, with the hash of each wheel for each Python and architecture. `make lock` runs it.
 
-`requirements.lock` is what goes into the packages, `development.lock` what `.ci/setup` installs: two machines that were
-set up on two days run the same code. With `--keep`, what is locked already keeps its version.
+`requirements.lock` is what goes into the packages, and `building.lock` what `make demo` builds farmd with. The other
+targets install `development.lock`, which has both and the tools of the tests. So two machines that were set up on two
+days run the same code. With `--keep`, what is locked already keeps its version.
 """
 
 from __future__ import annotations
@@ -20,8 +21,8 @@ from targets import ARCHITECTURES, PYTHONS, pip_options
 ROOT = Path(__file__).parents[1]
 LOCK = Path(__file__).with_name("requirements.lock")
 DEVELOPMENT = Path(__file__).with_name("development.lock")
-_BUILDING = ("pip", "setuptools", "cffi", "editables")
-"""What builds the project, beside hatchling."""
+BUILDING = Path(__file__).with_name("building.lock")
+_BUILD_TOOLS = ("pip", "setuptools", "cffi", "editables", "hatchling")
 _NOT_NEWER = ("typer<0.29",)
 """From 0.29 on Typer reads arguments with pydantic, which doubles the time that each `farmctl` takes."""
 
@@ -29,14 +30,16 @@ _NOT_NEWER = ("typer<0.29",)
 def main() -> None:
     """Resolve farmd's dependencies and write them down."""
     kept = [line.split()[0] for line in DEVELOPMENT.read_text().splitlines()[1:]] if "--keep" in sys.argv else []
-    everything = _resolve(kept, "--group", f"{ROOT / 'pyproject.toml'}:dev", *_BUILDING)
+    everything = _resolve(kept, "--group", f"{ROOT / 'pyproject.toml'}:dev", *_BUILD_TOOLS)
     hashes = {pin: {_hash(wheel)} if _is_pure(wheel) else set() for pin, wheel in everything.items()}
     compiled = [pin for pin, found in hashes.items() if not found]
     for architecture in ARCHITECTURES:
         for python in PYTHONS:
             for pin, wheel in _wheels("--no-deps", *pip_options(python, architecture), *compiled).items():
                 hashes[pin].add(_hash(wheel))
-    for lock, pins in ((LOCK, _resolve(everything)), (DEVELOPMENT, everything)):
+    shipped = _resolve(everything).keys()
+    building = _resolve(everything, *_BUILD_TOOLS).keys() - shipped
+    for lock, pins in ((LOCK, shipped), (BUILDING, building), (DEVELOPMENT, everything.keys())):
         lines = [" --hash=sha256:".join([pin, *sorted(hashes[pin])]) for pin in sorted(pins, key=str.lower)]
         lock.write_text("\n".join(["# Written by packaging/lock.py.", *lines]) + "\n")
 

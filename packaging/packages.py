@@ -235,7 +235,7 @@ def _run(*command: str | Path) -> bytes:
     try:
         done = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
     except FileNotFoundError:
-        sys.exit(f"build: {command[0]} is missing. Run `.ci/setup package`")
+        sys.exit(f"build: {command[0]} is missing. Run `make packages`")
     if done.returncode:
         said = (done.stdout + done.stderr).decode(errors="replace").strip()[-3000:]
         sys.exit(f"{said}\nbuild: this failed: {' '.join(map(str, command))}")

@@ -144,7 +144,7 @@ def run_in_guest(
     written it. The image `disk` is its /dev/vda, and `devices` are more options for QEMU. Raises CannotRunError."""
     emulator = shutil.which("qemu-system-x86_64")
     if emulator is None:
-        raise CannotRunError("QEMU is missing: make setup, or apt-get install qemu-system-x86")
+        raise CannotRunError("QEMU is missing: make kernels, or apt-get install qemu-system-x86")
     init = FOLDER / f"init-{os.getpid()}"
     initrd = FOLDER / f"initrd-{os.getpid()}"
     _run(["cc", "-static", "-O1", "-Wall", "-Wextra", "-Werror", "-o", str(init), f"{ROOT}/tests/kernels/init.c"], ROOT)

@@ -49,8 +49,9 @@ def test_each_dependency_is_pinned_with_a_hash_at_a_version_that_pyproject_toml_
         assert pin[0] in wanted.specifier, f"{wanted} is pinned at {pin[0]}: run `make lock`"
 
 
-def test_the_tests_run_on_the_files_that_the_package_ships() -> None:
-    assert pins("requirements.lock").items() - pins("development.lock").items() == set()
+@pytest.mark.parametrize("lock", ["requirements.lock", "building.lock"])
+def test_the_tests_run_on_the_files_of_the_package_and_the_demo(lock: str) -> None:
+    assert pins(lock).items() - pins("development.lock").items() == set()
 
 
 @pytest.mark.parametrize("name", ["cffi", "pydantic-core", "markupsafe"])
@@ -65,9 +66,9 @@ def test_pip_checks_the_hashes(script: str) -> None:
 
 @pytest.mark.parametrize("has_lock", [True, False], ids=["the index has all", "the index lacks a version"])
 def test_setup_keeps_to_the_lock_or_warns_at_each_run(tmp_path: Path, has_lock: bool) -> None:
-    pip = f'echo "$*" >>calls; case "$*" in *development.lock) exit {int(not has_lock)};; esac'
+    pip = f'echo "$*" >>calls; case "$*" in *.lock) exit {int(not has_lock)};; esac'
     files = {
-        ".ci/setup": (ROOT / ".ci/setup").read_text().replace('\ninstall_packages "$@"\n', "\n"),  # Not apt.
+        ".ci/setup": (ROOT / ".ci/setup").read_text().replace("\ninstall_packages\n", "\n"),  # Not apt.
         ".venv/bin/python": f"#!/bin/sh\n{pip}\n",
         "packaging/development.lock": "",
         **dict.fromkeys(("pyproject.toml", "cext", "ebpf", "farmd/filter/farm.bpf.o"), ""),
@@ -77,16 +78,20 @@ def test_setup_keeps_to_the_lock_or_warns_at_each_run(tmp_path: Path, has_lock: 
         (tmp_path / name).write_text(text)
         (tmp_path / name).chmod(0o755)
 
-    def set_up() -> list[str]:
+    def set_up(target: str = "test") -> list[str]:
         """What pip was told to install."""
         (tmp_path / "calls").write_text("")
-        said = subprocess.run([tmp_path / ".ci/setup"], capture_output=True, text=True, check=True).stderr
+        said = subprocess.run([tmp_path / ".ci/setup", target], capture_output=True, text=True, check=True).stderr
         assert ("WARNING" in said) is not has_lock
         return re.findall(r"pip install -q (.*)", (tmp_path / "calls").read_text())
 
+    for_demo = set_up("demo")
+    assert for_demo[0] == "--require-hashes -r packaging/requirements.lock -r packaging/building.lock"
+    assert "--group" not in for_demo[-1]
+    assert set_up("demo") == []
     first = set_up()
     unlocked = ["pip>=25.1", "--group dev -e ."]
     assert first[1:] == (["--no-build-isolation --group dev -e ."] if has_lock else unlocked)
-    assert set_up() == []
+    assert set_up() == set_up("demo") == []
     (tmp_path / "packaging/development.lock").write_text("# Another one.")
     assert set_up() == first
