@@ -115,7 +115,10 @@ class ReadyModule:
     """Mode `mirror`: a shell command that prints what in the running application's settings would fail a start."""
     unsynced: str = ""
     """Mode `mirror`: a shell command that prints the running database's settings by which a commit returns without an
-    fsync, one a line. It fails if it cannot read them."""
+    fsync, one a line and each after a word of `farmd.daemon.modules.syncing.Lapse`. It fails if it cannot read them."""
+    durable: str = ""
+    """Mode `mirror`: a shell command that mends those settings, or prints why it cannot and fails. With the status 75
+    it must be run again. With the argument `check` it changes nothing."""
     functions: str = ""
     """Shell code that several of these scripts need. It stands for `{functions}` in them."""
     checks: str = ""
@@ -214,6 +217,11 @@ def validation_script(services: Sequence[str]) -> str:
 def unsynced_script(services: Sequence[str]) -> str:
     """Return the templates' command that prints why one of `services` does not sync each commit, or ""."""
     return _template_script(services, lambda entry: entry.unsynced)
+
+
+def durable_script(services: Sequence[str]) -> str:
+    """Return the templates' command that makes one of `services` sync each commit, or ""."""
+    return _template_script(services, lambda entry: entry.durable)
 
 
 def is_database(unit: str) -> bool:

@@ -41,6 +41,7 @@ from farmd.config.module.value_types import (
     CertificateEntry,
     CommandLine,
     CookieName,
+    DataName,
     Duration,
     Failback,
     HostName,
@@ -466,6 +467,13 @@ class ModuleFile(Table):
     uploads: Annotated[list[UploadsPath], Field(max_length=MAX_UPLOADS), Key(modes=_FARM)] = Field(default=[])
     """Mode `farm`: up to 16 [folders that every node writes](../how-to/uploads.md), such as `["/srv/uploads"]`. A stack
     may name its volumes. Each client then stays on one node, also with the affinity `"client-ip-port"`."""
+    disposable: Annotated[list[DataName], Field(max_length=MAX_CHECKS)] = Field(default=[])
+    """Data that may be lost, or differ between nodes, such as a cache: a database by its port, and a stack's volumes
+    and folders by their names. `[6379, "cache"]`. Only [such data](../how-to/containers.md#on-all-nodes) may be on each
+    node apart, and only such a database may lose commits in a failover."""
+    replicated: Annotated[list[DataName], Field(max_length=MAX_CHECKS), Key(modes=_FARM)] = Field(default=[])
+    """Mode `farm`: like `disposable`, for data that are the same on all nodes without farmd: a multi-primary database,
+    read replicas, or the port of a proxy before one database."""
     max_loop: Annotated[int, Field(ge=0, le=1000)] = 3
     """How often a failing application is restarted within `loop_interval`. If several restarts in a row were needed to
     make it healthy, they count as one from then on. A failure beyond this number stops the module, unless no other node

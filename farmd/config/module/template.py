@@ -10,7 +10,7 @@ from pydantic import Field
 
 from farmd.config.farm.schema import FilePath, Name, OneAddress, Table, choice
 from farmd.config.module.schema import BackupTable
-from farmd.config.module.value_types import UploadsPath
+from farmd.config.module.value_types import DataName, UploadsPath
 from farmd.config.module.values import MODULE_ACKS
 from farmd.config.schema_errors import read_shape
 from farmd.config.toml_text import read_text, tables
@@ -33,6 +33,8 @@ class TemplateFile(Table):
     to: str = ""
     access_log: list[FilePath] = Field(default=[])
     uploads: list[UploadsPath] = Field(default=[])
+    disposable: list[DataName] = Field(default=[])
+    replicated: list[DataName] = Field(default=[])
     affinity: Annotated[Affinity, choice(Affinity, tuple(Affinity))] | None = None
     ack: Annotated[str, choice(str, MODULE_ACKS)] | None = None
     backup: BackupTable | None = None

@@ -453,6 +453,9 @@ class ModuleConfig:
     move_connections: MoveConnections = MoveConnections.HTTP
     uploads: tuple[str, ...] = ()
     """The upload folders as module.toml names them. `upload_folders` has their full paths."""
+    disposable: tuple[str, ...] = ()
+    replicated: tuple[str, ...] = ()
+    """Both name a database by its port, and a stack's data as `farmd.compose.review` does."""
     client_limits: ConnectionLimits | None = None
     proxy: ProxySettings | None = None
     site: SiteSettings | None = None
