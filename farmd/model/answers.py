@@ -12,6 +12,7 @@ from typing import Any, NotRequired, TypedDict
 from farmd.model.envelope import API_VERSION, Envelope  # noqa: F401 - programs import these from here
 from farmd.model.explanation import Explanation, PlanesData, ProofData  # noqa: F401
 from farmd.model.measured.proxy import ProxyData
+from farmd.model.reach import ReachData
 from farmd.model.refusals import LimitData
 from farmd.model.storydata import StoryData
 from farmd.model.sync import ReleaseData, SyncData
@@ -659,6 +660,8 @@ class FarmStatus(TypedDict):
     conditions: NotRequired[list[ConditionData]]
     bgp: NotRequired[list[BgpData]]
     probes: NotRequired[list[ProbeData]]
+    reach: NotRequired[list[ReachData]]
+    """Who may connect to the ports of each module of the cluster."""
     ports: NotRequired[list[ServiceData]]
     """Ports of this node and of the next node that a firewall closes to other servers, and so perhaps to clients."""
     modules: NotRequired[list[ModuleData]]
