@@ -49,12 +49,12 @@ def test_users_with_other_numbers_are_refused_at_the_start_and_before_a_move(mak
 
     add_user(lab, "node1", "carol", 2003)
     add_user(lab, "node2", "carol", 2004)
-    assert farmctl(lab, "module switchover files")[0]
+    assert farmctl(lab, "switchover files")[0] == 1
     problems = json.loads(lab.server("node1").run(["farmctl", "--json", "status"]).stdout)["data"]["problems"]
     assert "standby-users-differ" in [problem["code"] for problem in problems]
 
     must(lab, "node2", "sh", "-ec", "groupmod -g 2003 carol; usermod -u 2003 carol")
-    must(lab, "node1", "farmctl", "module", "switchover", "files")
+    must(lab, "node1", "farmctl", "switchover", "files")
     wait_state(lab, "node2", "PRIM (Ready)", name="files")
     assert smb(lab, "alice", "get diary -")
     assert not smb(lab, "bob", "get diary -")
