@@ -5,14 +5,14 @@ from __future__ import annotations
 
 import os
 import sys
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from farmd.base.errors import FarmError, reason
+from farmd.base.errors import reason
 from farmd.base.files.links import real_path
 from farmd.base.terminal import printable
 from farmd.cli.cluster.firewall import FirewallYes
@@ -26,6 +26,7 @@ from farmd.findings.catalogue.applications import APPLICATION_OPTION_UNFIT
 from farmd.findings.catalogue.releases import BAD_ARCHIVE, DEPLOY_USAGE
 from farmd.findings.catalogue.rolling import DEPLOY_SOURCE_MISSING
 from farmd.findings.catalogue.sync import NOT_A_RELEASE
+from farmd.model.operations import DEPLOYMENT
 from farmd.model.rolling import APP_CHECK_S, CHECK_S, DRAIN_S, ReleaseOrder
 from farmd.operations import archive, follower
 from farmd.operations.deploy import find_target
@@ -102,8 +103,12 @@ def deploy(
     Each node gives its clients to the others, switches, restarts the services that run from the directory, and gets
     its clients back when its checks pass. After a failure or Ctrl-C all nodes have the old files again. If farmctl is
     killed or its connection drops, the deployment goes on.
+
+    With --attach, --resume or --abort, DIR is the application, stack or shared folder that was deployed.
     """
-    if sum(map(bool, (attach or resume or abort, directory is not None, image))) != 1 or (image and dry_run):
+    is_steering = attach or resume or abort
+    has_one_task = bool(image) != (is_steering or directory is not None)
+    if not has_one_task or (dry_run and (image or is_steering)):
         raise DEPLOY_USAGE.error()
     remote = None
     if url := url or os.environ.get("FARMCTL_URL"):
@@ -120,8 +125,8 @@ def deploy(
         for option in filter(local_options.get, local_options):
             raise APPLICATION_OPTION_UNFIT.error(option=option, cause="it works only on a node, and not with a URL")
         remote = remote_client(url, token_file, ca_file)
-    if directory is None and not image:
-        steered(session, _latest_kind(session), attach, resume, abort)
+    if is_steering:
+        steered(session, DEPLOYMENT, attach, resume, abort, subject=_subject(directory, to))
         return
     from farmd.cli import stack
 
@@ -173,13 +178,15 @@ def deploy(
     session.follow(follower.follow(session, deployment))
 
 
-def _latest_kind(session: Session) -> str:
-    """Return the kind of operation that the latest deployment is: that of an application, a stack or a directory."""
-    began = {"deploy": ""}
-    for kind in ("deploy", "application", "compose"):
-        with suppress(FarmError):
-            began[kind] = session.on(None).client().operation(kind, 0, 0).data["record"]["ident"]
-    return max(began, key=began.__getitem__)
+def _subject(directory: Path | None, to: str | None) -> str:
+    """Return the application, stack or shared folder whose deployment the arguments name; "" if they name none."""
+    if to:
+        return os.path.abspath(to) if "/" in to else to
+    if directory is not None and os.path.exists(directory / APP_FILE):
+        from farmd.config.app.reader import load_app
+
+        return load_app(directory).name
+    return str(directory or "")
 
 
 def _real_folder(directory: Path) -> str:

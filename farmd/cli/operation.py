@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Annotated, Any
+from urllib.parse import quote
 
 import typer
 
@@ -23,11 +24,13 @@ def steered(
     resume: bool,
     abort: bool,
     *,
+    subject: str = "",
     has_order: bool = False,
     changes: Mapping[str, Any] | None = None,
 ) -> bool:
-    """Follow, resume or abort the latest operation of `kind` if one of those options is given, and return whether.
+    """Follow, resume or abort the operation of `kind` if one of those options is given, and return whether.
 
+    With a `subject`, only an operation on that module, node or folder counts.
     `has_order` says that the arguments of a new operation are given, which these options exclude. A resumed operation
     gets `changes` in place of those fields of its order.
     """
@@ -37,5 +40,6 @@ def steered(
     if commands:
         from farmd.operations.follower import steer
 
-        session.follow(steer(session.on(None) if session.node == ALL else session, kind, commands[0], changes))
+        name = f"{kind}:{quote(subject, safe='')}" if subject else kind
+        session.follow(steer(session.on(None) if session.node == ALL else session, name, commands[0], changes))
     return bool(commands)

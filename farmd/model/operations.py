@@ -6,11 +6,16 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, TypedDict
+from urllib.parse import unquote
 
 from farmd.model.answers import StepData
 
 STEP_S = 600.0
 """How long a step may take, unless it names a time of its own."""
+DEPLOYMENT = "deployment"
+"""Names an operation of any of the kinds that `farmctl deploy` begins."""
+_DEPLOYING_KINDS = ("application", "compose", "deploy")
+_SUBJECT_FIELDS = ("name", "module", "application", "node")
 
 
 class OperationPhase(StrEnum):
@@ -42,7 +47,7 @@ class OperationRecord:
     state: dict[str, Any] = field(default_factory=dict)
     """Empty while there is nothing to resume or undo."""
     inherited: dict[str, Any] = field(default_factory=dict)
-    """The state of the stopped operation of the same kind that it has replaced."""
+    """The state of the stopped operation that it `repeats`, and has replaced."""
     phase: OperationPhase = OperationPhase.RUNNING
     run: int = 1
     """Counts its processes. Only the process with this number may save."""
@@ -59,6 +64,27 @@ class OperationRecord:
     request: str = ""
     """`cancel` or `abort`, once a person has asked for that."""
     failure: str = ""
+
+    @property
+    def subject(self) -> str:
+        """The module, node or folder that the order is about; "" if it is about the whole cluster."""
+        for name in _SUBJECT_FIELDS:
+            if name in self.order:
+                return str(self.order[name])
+        return " ".join(self.order.get("paths") or ())
+
+    def is_called(self, name: str) -> bool:
+        """Return whether `name` fits the operation: its ident, `KIND`, or `KIND:SUBJECT`.
+
+        The name is one part of a URL's path, so the slashes of a subject are percent-encoded in it.
+        """
+        kind, has_subject, subject = name.partition(":")
+        is_of_kind = kind == self.kind or (kind == DEPLOYMENT and self.kind in _DEPLOYING_KINDS)
+        return name == self.ident or (is_of_kind and (not has_subject or unquote(subject) == self.subject))
+
+    def repeats(self, other: OperationRecord) -> bool:
+        """Return whether the operation does the same kind of work as `other`, to the same subject."""
+        return (self.kind, self.subject) == (other.kind, other.subject)
 
     @property
     def rank(self) -> tuple[int, int, str]:

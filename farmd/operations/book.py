@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any
@@ -32,16 +33,26 @@ class OperationBook:
 
     @property
     def open(self) -> list[OperationRecord]:
-        """The operations that run, and those that have stopped, unless a later one of their kind runs."""
-        running = [record.kind for record in self._records.values() if record.is_running]
+        """The operations that run, and those that have stopped, unless a running one repeats them."""
+        running = [record for record in self._records.values() if record.is_running]
         return [
-            record for record in self.records if record.is_running or (record.is_open and record.kind not in running)
+            record
+            for record in self.records
+            if record.is_running or (record.is_open and not any(map(record.repeats, running)))
         ]
 
     def find(self, name: str) -> OperationRecord | None:
-        """Return the record with the ident `name`, or else the latest of the kind `name`; None if there is neither."""
-        of_kind = (record for record in reversed(self.records) if record.kind == name)
-        return self._records.get(name) or next(of_kind, None)
+        """Return the latest record that `is_called` by `name`; None if there is none."""
+        named = (record for record in reversed(self.records) if record.is_called(name))
+        return self._records.get(name) or next(named, None)
+
+    def to_steer(self, name: str) -> OperationRecord | None:
+        """Return the open operation that `is_called` by `name`, or else the latest. Raises Refused if several are."""
+        named = [record for record in self.open if record.is_called(name)]
+        if len(named) > 1:
+            commands = [f"`farmctl {record.command}`" for record in named]
+            raise runner.OPERATION_UNCLEAR.error(whats=[record.what for record in named], commands=commands)
+        return named[0] if named else self.find(name)
 
     def merge(self, record: OperationRecord) -> OperationRecord:
         """Keep `record` unless a newer copy is known, drop old records, and return the copy that counts."""
@@ -49,19 +60,23 @@ class OperationBook:
         if known is not None and known.rank >= record.rank:
             return known
         self._records[record.ident] = record
-        self._end_replaced(record.kind)
+        self._end_replaced(record)
         for old in self.records[:-_KEPT]:
             if not old.is_open and self.find(old.kind) is not old:
                 del self._records[old.ident]
         return self._records.get(record.ident, record)
 
-    def _end_replaced(self, kind: str) -> None:
-        """End each stopped operation of `kind` that a later one has replaced: by stopping, succeeding, or an abort.
+    def _end_replaced(self, changed: OperationRecord) -> None:
+        """End each stopped operation that a later one has replaced: by stopping, succeeding, or an abort.
+
+        Only operations that repeat `changed` count, so work on another subject takes no way back away.
 
         A later one that merely fails, as a refused one does, leaves the stopped one and its finding in place.
         """
         is_replaced = False
-        for record in reversed([record for record in self.records if record.kind == kind and not record.is_running]):
+        for record in reversed([record for record in self.records if record.repeats(changed)]):
+            if record.is_running:
+                continue
             if is_replaced and record.is_open:
                 self._records[record.ident] = ended(
                     replace(record, state={}), "a later one has replaced it", record.deadline_s
@@ -71,8 +86,10 @@ class OperationBook:
     def new_record(self, now_s: float, **fields: Any) -> OperationRecord:
         """Return the record of an operation with these `fields` that begins at `now_s`. The book does not change."""
         begun_ms = max([int(now_s * 1000), *(int(ident) + 1 for ident in self._records)])
-        inherited = next((record.state for record in reversed(self.open) if record.kind == fields["kind"]), {})
-        return OperationRecord(f"{begun_ms:015}", inherited=inherited, deadline_s=now_s + STEP_S, **fields)
+        record = OperationRecord(f"{begun_ms:015}", deadline_s=now_s + STEP_S, **fields)
+        inherited = next((earlier.state for earlier in reversed(self.open) if record.repeats(earlier)), {})
+        command = f"{record.command} {shlex.quote(record.subject)}" if record.subject else record.command
+        return replace(record, inherited=inherited, command=command)
 
     def lock(self, record: OperationRecord, holders: Iterable[OperationRecord], now_s: float) -> None:
         """Give this node's lock to the run of `record`, and end each running operation whose leader is lost.

@@ -44,15 +44,15 @@ def start(cluster: Clients, kind: str, order: object) -> Steps[None]:
     yield from follow(cluster, begin(cluster, kind, order))
 
 
-def steer(cluster: Clients, kind: str, command: str, changes: Mapping[str, Any] | None = None) -> Steps[None]:
-    """`attach` to, `resume` or `abort` the latest operation of `kind`, as `command` says, and `follow` it.
+def steer(cluster: Clients, name: str, command: str, changes: Mapping[str, Any] | None = None) -> Steps[None]:
+    """`attach` to, `resume` or `abort` the operation that is called `name`, as `command` says, and `follow` it.
 
     A resumed operation gets `changes` in place of those fields of its order.
     """
     if command == "attach":
-        yield from follow(cluster, kind)
+        yield from follow(cluster, name)
         return
-    answer = cluster.patient(_BEGIN_S).client().steer_operation(kind, command, changes)
+    answer = cluster.patient(_BEGIN_S).client().steer_operation(name, command, changes)
     record = from_json(OperationRecord, answer.data["record"])
     if command == "resume":
         yield from follow(cluster, record.ident)

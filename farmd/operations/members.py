@@ -76,7 +76,7 @@ KIND = OperationKind(
     NoState,  # The configuration shows how far a removal is.
     lambda run: remove_member(run.cluster, run.order.node, force=run.order.force, alone=run.order.alone),
     what=lambda order: f"removal of {order.node}",
-    command="node remove {node}",
+    command="node remove",
 )
 
 

@@ -128,7 +128,7 @@ RESTART = OperationKind(
     RollState,
     restart_in_turn,
     what=lambda order: f"restart of {order.module}",
-    command="module restart {module}",
+    command="module restart",
     check=_check_order,
     node_fields=("finished",),
     role=AccessRole.CONTROL,
@@ -138,7 +138,7 @@ ROLL = OperationKind(
     RollState,
     run_in_turn,
     what=lambda order: f"run of {order.module}'s {order.script}",
-    command="module roll {module}",
+    command="module roll",
     check=_check_order,
     node_fields=("finished", "node"),
 )

@@ -51,7 +51,7 @@ class OperationKind(Generic[OrderT, StateT]):
     """Does what is left to do, according to the state."""
     what: Callable[[OrderT], str]
     command: str
-    """The farmctl command that takes `--attach`, `--resume` and `--abort`. It may name the order's fields in braces."""
+    """The farmctl command that takes `--attach`, `--resume` and `--abort`. The subject follows it."""
     check: Callable[[OrderT], None] = lambda _: None
     """Raises FarmError for a bad order. It runs in farmd, before the operation begins."""
     undo: Callable[[Run[OrderT, StateT]], Steps[None]] | None = None

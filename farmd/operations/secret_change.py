@@ -163,6 +163,6 @@ KIND = OperationKind(
     state=NoState,
     steps=change_secrets,
     what=lambda order: f"change of {order.application}'s secrets",
-    command="module secret {application}",
+    command="module secret",
     goes_on=False,
 )

@@ -6,6 +6,7 @@ The tests share one site. Each leaves it healthy.
 
 import itertools
 import json
+import re
 import time
 from contextlib import contextmanager
 from functools import partial
@@ -285,7 +286,7 @@ def test_another_node_names_follows_and_aborts_a_deployment(site):
             assert [(entry["kind"], entry["leader"]) for entry in site.farm.status(node)["operations"]] == [
                 ("deploy", "node1")
             ]
-        assert "farmctl deploy --attach" in " ".join(site.run("node2", "farmctl status").split())
+        assert re.search(r"farmctl deploy \S+ --attach", " ".join(site.run("node2", "farmctl status").split()))
         aborted = timed(site, "farmctl deploy --abort", "node3")
         assert (aborted.returncode, "is aborted" in aborted.stdout) == (0, True)
         followed = timed(site, "farmctl deploy --attach", "node2")

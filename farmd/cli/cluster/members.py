@@ -39,7 +39,7 @@ def remove(
     If two nodes are left, give them a tiebreaker (`farmctl cluster tiebreaker`). Without one, when a node fails,
     the other node goes on only if it reaches a gateway, and no database fails over by itself.
     """
-    if not steered(session, "remove", attach, resume, abort):  # The console begins it as an operation.
+    if not steered(session, "remove", attach, resume, abort, subject=node):  # The console begins it as an operation.
         session.follow(remove_member(session, node, force=force, alone=alone))
 
 

@@ -49,7 +49,7 @@ def restore(
     from farmd.operations.restore.module import RestoreOrder, module_named
     from farmd.operations.restore.tasks import job_of
 
-    if steered(session, "restore", attach, resume, abort):
+    if steered(session, "restore", attach, resume, abort, subject=module):
         return
     job_of(module_named(config, module), chosen)  # It refuses before the question.
     if not yes:

@@ -89,7 +89,7 @@ def restart(
 
     With --node all it goes node by node, and stops at the first failure. --wait is then for each node.
     """
-    if steered(session, "restart", attach, resume, abort):
+    if steered(session, "restart", attach, resume, abort, subject=module):
         return
     if session.node != ALL:
         _send_module_command(session, module, "stopstart" if full else "restart", "Ready", wait)
@@ -122,7 +122,7 @@ def roll(
     Each node gives its clients to the others first, and gets them back when its checks pass. The first failure stops
     the command. Nothing is undone.
     """
-    if steered(session, "roll", attach, resume, abort, has_order=bool(script)):
+    if steered(session, "roll", attach, resume, abort, subject=module, has_order=bool(script)):
         return
     if not script:
         raise typer.BadParameter("name a file in the module's bin", param_hint="SCRIPT")

@@ -50,7 +50,8 @@ def secret(
     The value comes from a prompt or from stdin. The application's processes get it as an environment variable, and
     restart node by node. If one fails with it, all get the old value back. This works before the first deployment, too.
     """
-    if steered(session, "secret", attach, resume, abort, has_order=name is not None or env_file is not None):
+    has_order = name is not None or env_file is not None
+    if steered(session, "secret", attach, resume, abort, subject=application, has_order=has_order):
         return
     if (name is not None and env_file is not None) or (unset and name is None):
         raise typer.BadParameter("give either NAME, NAME with --unset, or --env-file")

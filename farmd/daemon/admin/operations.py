@@ -14,11 +14,13 @@ from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from typing import Any
+from urllib.parse import unquote
 
 from starlette.requests import Request
 
 from farmd.base.errors import FarmError, PeerError, Refused, TimedOut, writing
 from farmd.base.net.codec import from_json, to_json
+from farmd.base.terminal import printable
 from farmd.compat.operations import former_deployments
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
@@ -138,7 +140,7 @@ class Operations(Controller):
         """
         kind, order_data = load_kind(kind_name), to_json(order)
         await asyncio.to_thread(kind.check, order)
-        names = {"what": kind.what(order), "command": kind.command.format(**order_data), "by": by}
+        names = {"what": kind.what(order), "command": kind.command, "by": by}
         async with self._starting:
             record = self.book.new_record(time.time(), kind=kind_name, leader=self._me, order=order_data, **names)
             return await self._start(record)
@@ -146,13 +148,12 @@ class Operations(Controller):
     async def steer(
         self, name: str, verb: str, caller: Caller, changes: Mapping[str, Any] | None = None
     ) -> OperationRecord:
-        """`resume`, `cancel` or `abort` the operation with the ident or kind `name`, and return its record.
+        """`resume`, `cancel` or `abort` the operation that is called `name`, and return its record.
 
         Its leader does that. If the leader is away, this node takes over, but it resumes nothing that holds the lock.
         A resumed operation gets `changes` in place of those fields of its order.
         """
-        name = next((record.ident for record in reversed(self.book.open) if record.kind == name), name)
-        record = await self._refresh(self._find(name))
+        record = await self._refresh(self.book.to_steer(name) or self._find(name))
         if record.is_open and record.leader != self._me and self._config.member(record.leader):
             with suppress(PeerError, TimedOut):
                 path, body = f"/v1/operations/{record.ident}/{verb}", {"changes": dict(changes or {})}
@@ -207,9 +208,11 @@ class Operations(Controller):
     # -- the lock and the copies ------------------------------------------------------------------------------------
 
     def _find(self, name: str) -> OperationRecord:
-        """Return the record with the ident or kind `name`. Raises NotFound."""
+        """Return the latest record that is called `name`: by its ident, `KIND` or `KIND:SUBJECT`. Raises NotFound."""
         if (record := self.book.find(name)) is None:
-            raise runner.for_kind(name, runner.NO_OPERATION).error(name=name, me=self._me)
+            kind, _, subject = name.partition(":")
+            about = f"{kind} of {printable(unquote(subject))}" if subject else kind
+            raise runner.for_kind(name, runner.NO_OPERATION).error(name=about, me=self._me)
         return record
 
     def _has_lock(self, record: OperationRecord) -> bool:
@@ -392,7 +395,7 @@ class Operations(Controller):
         return self._answer(record)
 
     async def _show(self, request: Request, operation: str) -> OperationProgress:
-        """Return the record of an operation, or of a kind's latest. Its leader adds `run`'s steps after `after`."""
+        """Return the record of an operation, or the latest of `KIND[:SUBJECT]`. Its leader adds `run`'s steps."""
         query = Query(request, {"run", "after"})
         _require_role(request, self._find(operation).kind)
         return await self.progress(operation, query.number("run", int, 0), query.number("after", int, 0, low=0))
@@ -400,11 +403,12 @@ class Operations(Controller):
     async def _steer(
         self, request: Request, operation: str, verb: str, *, changes: dict[str, Any] | None = None
     ) -> OperationProgress:
-        """Resume, cancel or abort an operation, or the latest of a kind."""
+        """Resume, cancel or abort the operation with an ident, or the only open one of `KIND` or `KIND:SUBJECT`."""
         if verb not in ("resume", "cancel", "abort"):
             raise runner.BAD_OPERATION.error(cause=f"{verb!r} is none of resume, cancel and abort")
-        _require_role(request, self._find(operation).kind)
-        return self._answer(await self.steer(operation, verb, request.state.caller, changes))
+        record = self.book.to_steer(operation) or self._find(operation)
+        _require_role(request, record.kind)
+        return self._answer(await self.steer(record.ident, verb, request.state.caller, changes))
 
     async def _take_copy(self, body: RecordBody) -> OperationProgress:
         """Keep another node's copy of a record if it is newer, or give its run this node's lock."""

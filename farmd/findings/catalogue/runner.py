@@ -7,6 +7,7 @@ from farmd.findings.catalogue.members import NODE_DRAINED
 from farmd.findings.catalogue.rolling import ROLL_BUSY
 from farmd.findings.catalogue.traffic import ROLL_UNDER_WAY
 from farmd.findings.finding import FindingKind, refusal, warning
+from farmd.model.operations import DEPLOYMENT
 
 OPERATION_UNDER_WAY = warning(
     "operation-under-way",
@@ -64,6 +65,13 @@ NO_OPERATION = refusal(
     "`farmctl status` names each one that runs or has stopped",
     raises=NotFound,
 )
+OPERATION_UNCLEAR = refusal(
+    "operation-unclear",
+    "the operation",
+    "several are open: {whats:,}",
+    "Name the one that you mean, and add the option to one of {commands:,}",
+    runbook="operations",
+)
 BAD_OPERATION = refusal(
     "bad-operation", "the operation", "{cause}", "Compare the request with the manual's page", raises=BadRequest
 )
@@ -84,6 +92,7 @@ _OWN_CODES = {
     ("deploy", OPERATION_DIED): releases.DEPLOYMENT_DIED,
     ("secret", OPERATION_DIED): secrets.SECRET_CHANGE_DIED,
     ("deploy", NO_OPERATION): releases.NO_SUCH_DEPLOYMENT,
+    (DEPLOYMENT, NO_OPERATION): releases.NO_SUCH_DEPLOYMENT,
 }
 
 

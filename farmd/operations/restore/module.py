@@ -309,7 +309,7 @@ KIND = OperationKind(
     state=RestoreState,
     steps=restore_module,
     what=lambda order: f"restore of {order.module}",
-    command="module restore {module}",
+    command="module restore",
     undo=undo_restore,
     goes_on=True,
 )

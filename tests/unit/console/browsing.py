@@ -10,7 +10,7 @@ from functools import cache
 from html import unescape
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlencode
+from urllib.parse import unquote, urlencode
 
 from cryptography.hazmat.primitives.kdf.argon2 import Argon2id
 from starlette.applications import Starlette
@@ -46,7 +46,7 @@ async def send(
     scope: dict[str, Any] = {
         "type": "http",
         "method": method,
-        "path": path,
+        "path": unquote(path),
         "raw_path": path.encode(),
         "query_string": query.encode(),
     }

@@ -16,7 +16,7 @@ from farmd.daemon.admin.errands import ErrandRoutes
 from farmd.daemon.admin.operations import Operations
 from farmd.daemon.api import server as api
 from farmd.findings.catalogue.rolling import ROLL_BUSY
-from farmd.findings.catalogue.runner import OPERATION_DIED
+from farmd.findings.catalogue.runner import NO_OPERATION, OPERATION_DIED, OPERATION_UNCLEAR
 from farmd.model.operations import OperationPhase
 from farmd.operations import clock, follower
 from farmd.operations.clients import Clients
@@ -240,6 +240,41 @@ async def test_a_refused_operation_does_not_hide_the_stopped_one_before_it(nodes
     assert [(record.state, record.request) for record in a.operations.book.open] == [({"finished": ["b"]}, "abort")]
 
 
+def deployment(name):
+    return {"kind": "application", "order": {"name": name, "release": {}}}
+
+
+async def stop(node, body, state):
+    await node.ask("POST", "/v1/operations", body)
+    await node.save(state=state, phase=OperationPhase.STOPPED, failure="it is wet")
+
+
+async def test_a_stopped_deployment_keeps_its_way_back_while_another_application_is_deployed(nodes):
+    a, b, c = nodes
+    await stop(a, deployment("shop"), {"former": {"shop": "old"}})
+    await b.ask("POST", "/v1/operations", deployment("blog"))
+    assert b.record.inherited == {}
+    await b.save(phase=OperationPhase.DONE)
+
+    assert [await node.codes() for node in nodes] == [["operation-stopped"]] * 3
+    await c.ask("POST", "/v1/operations/deployment/abort", {})
+    (undoing,) = a.operations.book.open
+    assert (undoing.command, undoing.request, undoing.state) == ("deploy shop", "abort", {"former": {"shop": "old"}})
+
+
+async def test_an_abort_reaches_only_the_operation_on_the_module_that_it_names(nodes):
+    a, _, c = nodes
+    await stop(a, RESTART, {"finished": ["b"]})
+    with raises_kind(NO_OPERATION):
+        await c.ask("POST", "/v1/operations/restart:db/abort", {})
+    await stop(a, {"kind": "restart", "order": {"module": "db"}}, {"finished": ["c"]})
+    with raises_kind(OPERATION_UNCLEAR):
+        await c.ask("POST", "/v1/operations/restart/abort", {})
+
+    await c.ask("POST", "/v1/operations/restart:web/abort", {})
+    assert [(record.subject, record.request) for record in a.operations.book.open] == [("web", "abort"), ("db", "")]
+
+
 @pytest.fixture
 def call(nodes, monkeypatch):
     """Lead the real client to the node c, and return the function that runs a coroutine among the nodes."""
@@ -252,6 +287,14 @@ def call(nodes, monkeypatch):
         monkeypatch.setattr(Client, "_call", ask)
         monkeypatch.setattr(clock, "sleep", lambda _: None)
         yield loop.run
+
+
+def test_a_deployment_is_followed_by_the_folder_that_it_replaces(nodes, call):
+    for path in ("/var/www/shop", "/var/www/blog"):
+        call(stop(nodes[0], {"kind": "deploy", "order": {"paths": [path]}}, {}))
+
+    record = Client().operation("deployment:%2Fvar%2Fwww%2Fshop").data["record"]
+    assert record["command"] == "deploy /var/www/shop"
 
 
 def log(node, step):
