@@ -48,7 +48,14 @@ def find_database(folder: Path) -> str:
 
 def _is_sqlite(entry: os.DirEntry[str]) -> bool:
     """Return whether `entry` is a plain file that is named like a database of SQLite, and begins like one."""
-    if entry.name.endswith(_SQLITE_SUFFIXES) and entry.is_file(follow_symlinks=False):
-        with suppress(OSError), scoped(os.open(entry.path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)) as fd:
-            return os.read(fd, len(_SQLITE_HEADER)) == _SQLITE_HEADER
+    is_named_so = entry.name.endswith(_SQLITE_SUFFIXES)
+    return is_named_so and entry.is_file(follow_symlinks=False) and is_database(Path(entry.path))
+
+
+def is_database(file: Path) -> bool:
+    """Return whether the plain `file` is one of a database server, or begins like a database of SQLite."""
+    if file.name in _DATABASE_FILES:
+        return True
+    with suppress(OSError), scoped(os.open(file, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)) as fd:
+        return os.read(fd, len(_SQLITE_HEADER)) == _SQLITE_HEADER
     return False
