@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from pathlib import Path
 
+from farmd.base.privacy import private
 from farmd.client import Client
 from farmd.config.module.sharing import WEB_ROOT
 from farmd.config.shared_paths import ReleaseCommands, SharedPath, overlap
@@ -97,7 +98,7 @@ def load(
             run("migrate_command", release.migrate, release)
     outdated = services.invocations(pending.services)
     if shared.reload and (failure := run_command(shared.reload, place)):
-        raise SYNC_FAILED.error(path=shared.path, me=me, cause=f"`{shared.reload}`: {failure}")
+        raise SYNC_FAILED.error(path=shared.path, me=me, cause=f"`{private(shared.reload)}`: {failure}")
     if pending.services:
         report("restarting", units=[service.unit for service in pending.services])
         services.restart(pending.services, outdated, me, daemon)

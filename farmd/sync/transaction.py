@@ -17,6 +17,7 @@ from typing import Any, Protocol, Self
 
 from farmd.base.errors import FarmError
 from farmd.base.files.user_tree import pinned_folder
+from farmd.base.privacy import private
 from farmd.compat import sync_peers
 from farmd.compose.engine import ContainerEngine
 from farmd.compose.images import lacking_images
@@ -247,7 +248,7 @@ class Transaction:
             for tree in validated:
                 if failure := run_command(tree.config.validate, tree.live.place, previews):
                     kind = SYNC_LACKS_CERTIFICATE if CERTBOT_FOLDER in failure else SYNC_INVALID
-                    raise kind.error(path=tree.path, command=tree.config.validate, me=node.me, said=failure)
+                    raise kind.error(path=tree.path, command=private(tree.config.validate), me=node.me, said=failure)
 
     def _fetch_images(self, plan: _PathPlan, old: Manifest | None) -> None:
         """Give this node the images of the stack's release in `plan`, which follows `old`. Raises OSError.

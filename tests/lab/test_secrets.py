@@ -50,7 +50,7 @@ webhooks = ["http://ops:SECRET_of_webhook_login@{client}:9/SECRET_of_webhook_pat
 [[shared]]
 path = "site"
 validate_command = 'A=SECRET_of_validate_line; echo SECRET_of_validate; test ! -e "$FARMD_PATH/bad"'
-reload_command = "A=SECRET_of_reload_line; echo SECRET_of_reload"
+reload_command = "A=SECRET_of_reload_line; echo SECRET_of_reload; test ! -e $FARMD_PATH/unloadable"
 """
 MODULES = {
     "shop": f"""
@@ -189,6 +189,11 @@ def add_markers(cluster, tables):
     must(farm, "node1", "apply", "--yes")
     farm.wait("the path is published", lambda: not farmctl(farm, "node1", "sync").returncode, seconds=120)
     set_secrets(cluster)
+    for name in ("unloadable", "bad"):
+        (release := folder / f"release-{name}").mkdir()
+        (release / name).touch()
+        deployment = farmctl(farm, "node1", "deploy", str(release), "--to", str(folder / "site"), "--force")
+        assert "SECRET_of_reload_line" in deployment.stderr or "SECRET_of_validate_line" in deployment.stderr
     (folder / "site/bad").touch()
     cluster.sync_job = api.begin_sync().data["job"]
     cluster.ask(None, "/v1/sessions", "POST", {"name": "SECRET_of_name", "password": "SECRET_of_password"})

@@ -20,6 +20,7 @@ from farmd.base.errors import FarmError, reason_and_file, writing
 from farmd.base.files.durable import replace_file
 from farmd.base.net.rpc_format import Message
 from farmd.base.places import NAMED, NAMED_KEY
+from farmd.base.privacy import HIDDEN
 from farmd.channel.keys import make_from_farm
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.keyring import KeyRing
@@ -319,9 +320,13 @@ class SharedPaths(Controller):
             raise UNKNOWN_SYNC_WORD.error(name="command", word=repr(command), known=calls.STEERING)
         return await self._call_agent(calls.SteerSyncJob(job, command, node, cause[:_LONGEST_CAUSE]))
 
-    async def _history(self) -> Mapping[str, Any]:
+    async def _history(self, request: Request) -> Mapping[str, Any]:
         """Return the versions of the shared paths that this node can go back to."""
-        return await self._call_agent(calls.GetSyncHistory())
+        history = await self._call_agent(calls.GetSyncHistory())
+        if request.state.caller.role is not AccessRole.ADMIN:
+            for rejected in history.get("rejected", ()):
+                rejected["cause"] = HIDDEN  # Release 7227c079 has stored causes that quote a command without marks.
+        return history
 
 
 def _gated_groups(config: FarmConfig) -> frozenset[int]:
