@@ -69,7 +69,7 @@ if TYPE_CHECKING:
     from farmd.model.restore import RestoreTaskData
     from farmd.model.storydata import StoryData, StoryList
     from farmd.model.sync import SyncData, SyncHistory, SyncJob
-    from farmd.model.upload_folders import KeptFilesData, UndeletedData
+    from farmd.model.upload_folders import HeldDeletionData, KeptFilesData, UndeletedData
     from farmd.model.uploads import UploadedDeploymentData
 
 DEFAULT_TIMEOUT_S = 5.0
@@ -395,6 +395,15 @@ class Client:
         """Bring kept files back into the upload folder `path`. `versions` has the `kept_at` of each name."""
         body = {"path": path, "versions": dict(versions)}
         return self._call("POST", "/v1/upload-folders/undelete", "Undeleted", body, extra_s=_KEPT_S)
+
+    def confirm_upload_deletion(self, path: str, files: int) -> Answer[HeldDeletionData]:
+        """Let the deletion of `files` that the node holds back in the upload folder `path` reach all nodes."""
+        body = {"path": path, "files": files}
+        return self._call("POST", "/v1/upload-folders/confirm", "HeldDeletion", body, extra_s=_KEPT_S)
+
+    def refill_uploads(self, path: str) -> Answer[HeldDeletionData]:
+        """Undo the deletion that the node holds back in the upload folder `path`, with the other nodes' files."""
+        return self._call("POST", "/v1/upload-folders/refill", "HeldDeletion", {"path": path}, extra_s=_KEPT_S)
 
     def proxies(self) -> Answer[dict[str, Any]]:
         """Return what the node's HAProxies make of each application, and whether they have their newest settings."""

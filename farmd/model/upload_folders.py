@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 UPLOADS_CONDITION = "uploads"
 KEPT_DAYS = 14
@@ -17,6 +17,8 @@ class UploadFolderData(TypedDict):
     path: str
     state: str
     """`current`; `behind`, which keeps clients away; `starting`; or `halted`."""
+    held_files: NotRequired[int]
+    """So many files are gone here, and their deletion on the other nodes waits for a person. The state is `behind`."""
     files: int
     lacking_files: int
     """Files and deletions of other nodes that this node knows of, and has not applied."""
@@ -26,6 +28,13 @@ class UploadFolderData(TypedDict):
     conflicts: int
     kept_in: str
     """The folder whose `kept` has deleted and overwritten files, and whose `conflicts` has the losers of conflicts."""
+
+
+class HeldDeletionData(TypedDict):
+    """kind HeldDeletion: the deletion that a person has decided on. The node carries the decision out in a moment."""
+
+    path: str
+    files: int
 
 
 class KeptFile(TypedDict):
