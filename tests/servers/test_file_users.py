@@ -49,7 +49,7 @@ def test_users_with_other_numbers_are_refused_at_the_start_and_before_a_move(mak
 
     add_user(lab, "node1", "carol", 2003)
     add_user(lab, "node2", "carol", 2004)
-    assert farmctl(lab, "switchover files")[0] == 1
+    assert "standby-lacks-files" in farmctl(lab, "switchover files")[1]
     problems = json.loads(lab.server("node1").run(["farmctl", "--json", "status"]).stdout)["data"]["problems"]
     assert "standby-users-differ" in [problem["code"] for problem in problems]
 
