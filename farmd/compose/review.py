@@ -9,7 +9,8 @@ from pathlib import PurePath
 from typing import Any
 
 from farmd.base.phrases import listed
-from farmd.compose.stack import Stack, is_loopback
+from farmd.compose.stack import DataMount, Stack, is_loopback
+from farmd.model.database_ports import DATABASE_PORTS
 
 _ANY_ADDRESS = ("", "0.0.0.0", "::")
 _ROOT_KEYS = ("privileged", "cap_add", "devices", "device_cgroup_rules", "security_opt", "volumes_from")
@@ -17,10 +18,12 @@ _HOST_KEYS = ("pid", "ipc", "uts", "cgroup", "network_mode", "userns_mode")
 _HARMLESS_FILES = ("/etc/localtime", "/etc/timezone")
 
 
-def obstacles(stack: Stack, vips: Collection[str], elsewhere: Collection[str]) -> list[str]:
+def obstacles(
+    stack: Stack, vips: Collection[str], elsewhere: Collection[str], accepted: Collection[str] = ()
+) -> list[str]:
     """Return a sentence for each thing that keeps a module at `vips` from running `stack`, with its way out.
 
-    `elsewhere` are the file's services that other modules run.
+    `elsewhere` are the file's services that other modules run. `accepted` is for `spread_obstacles`.
     """
     sentences = []
     for name, service in stack.services.items():
@@ -32,6 +35,7 @@ def obstacles(stack: Stack, vips: Collection[str], elsewhere: Collection[str]) -
     for port, count in Counter(port.port for port in stack.private_ports()).items():
         if count > 1:
             sentences.append(f"two of its services have port {port}, at one VIP: give each a module and a VIP")
+    sentences += spread_obstacles(stack, accepted)
     return list(dict.fromkeys(sentences))
 
 
@@ -93,25 +97,68 @@ def _is_same_everywhere(stack: Stack, source: str) -> bool:
     return stack.in_folder(source) is None and source not in stack.data_binds
 
 
-def unshared_data(stack: Stack, uploads: Collection[str] = ()) -> list[str]:
-    """Return the volumes and folders that the containers of `stack` can write, if each node has its own.
+def spread_obstacles(stack: Stack, accepted: Collection[str]) -> Iterator[str]:
+    """Yield a sentence for the data and each database of which all nodes of `stack` would have their own.
 
-    `uploads` are those of its module.
+    `accepted` are the names of those that may be so.
     """
-    places = []
-    uploaded = {*uploads, *(data.mount["source"] for data in stack.upload_mounts(uploads))}
+    for name, title in _unshared_titles(stack, accepted).items():
+        uploads = "" if ":" in name else f"for uploaded files --uploads {name}, "
+        yield (
+            f"each node would keep {title} for itself: for a database give --with NODE, {uploads}"
+            f"and for a cache --disposable {name}"
+        )
+    for name, title in _databases(stack).items():
+        if name not in accepted:
+            yield (
+                f"each node would have its own {title} at port {name}: give --with NODE, for a cache "
+                f"--disposable {name}, and if all nodes serve the same data --replicated {name}"
+            )
+
+
+def spread_names(stack: Stack) -> set[str]:
+    """Return the names of the data and the databases of which each node of `stack` has its own."""
+    return {*_unshared_titles(stack), *_databases(stack)}
+
+
+def unshared_data(stack: Stack, accepted: Collection[str] = ()) -> list[str]:
+    """Return the titles of the data that each node of `stack` keeps for itself, except those named in `accepted`."""
+    return list(_unshared_titles(stack, accepted).values())
+
+
+def _unshared_titles(stack: Stack, accepted: Collection[str] = ()) -> dict[str, str]:
+    """Return the titles of the volumes and folders that `stack` can write, if each node has its own.
+
+    They are by the names that `uploads` and `disposable` know: that of a volume, a path that is relative if it lies in
+    the project's folder, and SERVICE:PATH for an anonymous volume. Those that are `accepted` are left out.
+    """
+    titles = {}
+    folders = [name for name in accepted if name.startswith("/")]
     for service in () if stack.is_mirrored else stack.images:
         for mount in stack.mounts(service):
             source = mount.get("source", "")
-            if mount.get("read_only") or mount["type"] not in ("volume", "bind") or source in uploaded:
+            if mount.get("read_only") or mount["type"] not in ("volume", "bind"):
                 continue
             if not source:
-                places.append(f"the anonymous volume {mount['target']} of {service}")
+                name = f"{service}:{PurePath(mount['target'])}"
             elif mount["type"] == "volume" and not stack.is_remote_volume(source):
-                places.append(f"the volume {source}")
+                name = source
             elif source in stack.data_binds:
-                places.append(source)
-    return list(dict.fromkeys(places))
+                name = str(stack.in_folder(source) or source)
+            else:
+                continue
+            if name not in accepted and not any(map(PurePath(name).is_relative_to, folders)):
+                titles[name] = DataMount(service, mount, name).title
+    return titles
+
+
+def _databases(stack: Stack) -> dict[str, str]:
+    """Return the kind of each database that `stack` serves at the VIP from all nodes, by its port there."""
+    kinds = {}
+    for port in () if stack.is_mirrored else (*stack.published_ports(), *stack.private_ports()):
+        if port.protocol == "tcp" and (kind := DATABASE_PORTS.get(port.target) or DATABASE_PORTS.get(port.port)):
+            kinds[str(port.port)] = kind
+    return kinds
 
 
 def root_grant(stack: Stack, service: str) -> str:

@@ -23,6 +23,7 @@ from farmd.config.farm.values import FarmConfig, Member
 from farmd.daemon.api.backend import ServerBackend, with_controllers
 from farmd.daemon.changes.files import after_undo
 from farmd.daemon.changes.former_ports import two_databases
+from farmd.daemon.changes.spread_databases import spread_databases
 from farmd.daemon.membership.drain_owners import DrainOwners
 from farmd.daemon.membership.leave import Departure
 from farmd.daemon.network.balancing import LoadBalancing
@@ -123,7 +124,7 @@ class DaemonBackend(ServerBackend):
         """Return the cluster's status as this node sees it, judged without the other nodes."""
         report = await self._engine.report()
         statuses = await self._show_controllers()
-        findings = await asyncio.to_thread(lambda: list(two_databases(self._config)))
+        findings = await asyncio.to_thread(lambda: [*two_databases(self._config), *spread_databases(self._config)])
         findings += [finding for controller in statuses.values() for finding in controller.findings]
         # By the report's own time: farmd may be delayed for longer than a short lease lasts.
         return with_controllers(farm_status(self._config, report, report.at_ns, self._local_facts(findings)), statuses)

@@ -128,7 +128,11 @@ class HealthJudge:
 
 
 def _may_hinder_takeover(fault: ObservedFinding) -> bool:
-    """Return whether `fault` makes a takeover doubtful. The forecast counts absent nodes, and backups play no part."""
-    from farmd.findings.catalogue.backups import BACKUP_OVERDUE  # Only where there is a fault.
+    """Return whether `fault` makes a takeover doubtful.
 
-    return "node" not in fault.problem and not fault.is_a(BACKUP_OVERDUE)
+    The forecast counts absent nodes. Backups, and commits that the takeover would lose, play no part.
+    """
+    from farmd.findings.catalogue.backups import BACKUP_OVERDUE  # Only where there is a fault.
+    from farmd.findings.catalogue.databases import COMMITS_NOT_SYNCED, DATA_ONLY_IN_MEMORY
+
+    return "node" not in fault.problem and not fault.is_a(BACKUP_OVERDUE, COMMITS_NOT_SYNCED, DATA_ONLY_IN_MEMORY)

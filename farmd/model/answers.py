@@ -441,6 +441,10 @@ class PlanData(TypedDict):
     """Of the cluster's timing: a failover begins after so long."""
     loses: NotRequired[str]
     """Mode `mirror`: the other server may have the better data, and would lose them. The command may be a mistake."""
+    durability: NotRequired[str]
+    """Mode `mirror`: a note on a database that does not sync each commit. It does not hold for a disposable one."""
+    not_durable: NotRequired[str]
+    """Why farmd cannot make that database durable, although its template could."""
 
 
 class ModuleClients(TypedDict):

@@ -23,6 +23,7 @@ from farmd.config.edit import Set, edit
 from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module import store
+from farmd.config.module.declared_data import with_declared_data
 from farmd.config.module.extend import (
     affinity_of,
     extended,
@@ -215,15 +216,16 @@ def _write_planned(
     """Have `plan` make a module from `template` and `options`, write it into `target`, and return the plan's notes.
 
     `source` is the template's folder. An `existing` module only gets the settings that it lacks, and an existing mirror
-    module only its `ack` and `[backup]`. No notes are returned for a mirror, or if nothing changes. Raises
-    FarmError if `template` contradicts `existing`.
+    module only its `ack`, `disposable` and `[backup]`. No notes are returned for a mirror, or if nothing changes.
+    Raises FarmError if `template` contradicts `existing`.
     """
     if existing is not None and (key := _differing_key(template, existing)):
         raise cluster_folder.TEMPLATE_DIFFERS.error(file=source / TEMPLATE_FILE, module=existing.name, key=key)
     data_settings = source.name, template.ack, written_backup(source / TEMPLATE_FILE)
     if existing is not None and existing.pair:  # A plan assumes a new mirror.
-        if template.ack or template.backup:
-            (target / MODULE_FILE).write_text(with_data_settings(read_text(target / MODULE_FILE), *data_settings))
+        if template.ack or template.backup or template.disposable:
+            text = with_declared_data(read_text(target / MODULE_FILE), template.disposable, ())
+            (target / MODULE_FILE).write_text(with_data_settings(text, *data_settings))
         return []
     planned = plan(template.nodes[0] if template.nodes else None, template.template or source.name, options)
     text, before = planned["text"], ""
@@ -231,7 +233,7 @@ def _write_planned(
         before = read_text(target / MODULE_FILE)
         text = extended(before, with_affinity(text, affinity_of(load_any(target))), target / MODULE_FILE)
     text = with_affinity(with_access_logs(text, template.access_log), template.affinity)
-    text = with_uploads(text, template.uploads)
+    text = with_declared_data(with_uploads(text, template.uploads), template.disposable, template.replicated)
     target.mkdir(exist_ok=True)
     (target / MODULE_FILE).write_text(text := with_data_settings(text, *data_settings))
     return [] if text == before or template.nodes else planned["notes"]

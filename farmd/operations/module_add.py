@@ -16,9 +16,11 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from farmd.apps.account import listening_ports
+from farmd.base.errors import Refused
 from farmd.base.terminal import printable
 from farmd.config.farm.values import Delivery
 from farmd.config.module import store
+from farmd.config.module.declared_data import is_disposable, with_declared_data
 from farmd.config.module.extend import (
     affinity_of,
     extended,
@@ -34,10 +36,12 @@ from farmd.config.module.source import is_source, name_of
 from farmd.config.module.values import MIRROR_PORT, Balance, ModuleMode
 from farmd.config.safekit.package import is_package
 from farmd.config.toml_text import read_text, tables
+from farmd.findings.catalogue.databases import MODULE_SPREADS_DATABASE, NOT_MADE_DURABLE
 from farmd.findings.catalogue.operations import MODULE_EXISTS, MODULE_HAS_OTHER_VIPS, PLAN_LOSES_FILES
 from farmd.findings.catalogue.usage import AFFINITY_NEEDS_FARM, OPTIONS_NEED_READY_MODULE, VIP_AMBIGUOUS, VIP_MISSING
 from farmd.findings.finding import Finding
 from farmd.model.answers import ModuleData, PlanData
+from farmd.model.database_ports import DATABASE_PORTS
 from farmd.model.mirror import forecast
 from farmd.model.module_options import ReadyOptions
 from farmd.model.network.rules import Affinity, ServicePorts, may_be_site
@@ -74,6 +78,9 @@ class NewModule:
     """The keys of the `[backup]` table of a module from a template."""
     uploads: tuple[str, ...] = ()
     """More upload folders for a module from a template, or for a stack."""
+    disposable: tuple[str, ...] = ()
+    replicated: tuple[str, ...] = ()
+    """More entries for these keys of a module from a template, or of a stack."""
 
 
 def add_module(cluster: Clients, config: Path, new: NewModule, operator: Operator) -> Steps[None]:
@@ -90,7 +97,7 @@ def add_module(cluster: Clients, config: Path, new: NewModule, operator: Operato
     with store.undone_if_refused(config, name):
         if not is_source(source):
             yield from _add_from_template(cluster, config, new, name, operator)
-        elif wanted == ReadyOptions() and not (new.access_logs or new.affinity or new.ack or new.backup or new.uploads):
+        elif new == NewModule(source, new.name, macros=new.macros):
             findings: list[Finding] = []
             try:
                 store.add(config, source.absolute(), new.macros, name, findings.append)
@@ -145,6 +152,7 @@ def _add_from_template(cluster: Clients, config: Path, new: NewModule, name: str
     plan["text"] = with_uploads(with_access_logs(plan["text"], new.access_logs), new.uploads)
     plan["text"] = with_affinity(plan["text"], _affinity(config, current, plan["text"], new, operator))
     plan["text"] = with_data_settings(plan["text"], name, new.ack, new.backup)
+    plan["text"] = with_declared_data(plan["text"], new.disposable, new.replicated)
     with drafted(current, plan["text"], new) as draft:
         with store.prepared(config, draft, {}, name):
             pass  # It raises what `store.add` would raise.
@@ -158,6 +166,7 @@ def _add_from_template(cluster: Clients, config: Path, new: NewModule, name: str
         if is_managed(config) and "proxy" in tables(plan["text"]):  # Each node needs HAProxy, and the ports.
             text = read_text(draft / MODULE_FILE)
             patient_client(cluster).compare_configuration(module=name, module_toml=text, ask_all=True)
+        _refuse_unprotected_data(cluster, config, name, plan, draft)
         if not current.is_dir():
             yield from propose(plan, wanted, operator)
         elif difference := _difference(current, draft):
@@ -168,6 +177,29 @@ def _add_from_template(cluster: Clients, config: Path, new: NewModule, name: str
             return
     with drafted(current, plan["text"], new) as draft:  # The module may have changed while the person read.
         store.add(config, draft, {}, name)
+
+
+def _refuse_unprotected_data(cluster: Clients, config: Path, name: str, plan: PlanData, draft: Path) -> None:
+    """Raise Refused if the module `name` in `draft` would spread a database, or mirror one that loses commits.
+
+    What farmd will do to that database is added to the notes of `plan`.
+    """
+    module = load_any(draft)
+    if module.pair and "durability" in plan and not is_disposable(module):
+        if cause := plan.get("not_durable"):
+            raise NOT_MADE_DURABLE.error(unit=module.services[0], cause=cause)
+        plan["notes"].append(plan["durability"])
+    if (
+        is_managed(config)
+        and not module.has_one_owner
+        and any(rule.ports[0] in DATABASE_PORTS for rule in module.rules)
+    ):
+        try:
+            patient_client(cluster).compare_configuration(module=name, module_toml=read_text(draft / MODULE_FILE))
+        except Refused as error:
+            if MODULE_SPREADS_DATABASE.matches(error):
+                raise MODULE_SPREADS_DATABASE.error(**error.values) from None
+            raise
 
 
 def _affinity(config: Path, current: Path, plan: str, new: NewModule, operator: Operator) -> Affinity | None:
@@ -208,6 +240,7 @@ def drafted(current: Path, plan: str, new: NewModule) -> Iterator[Path]:
     if current.is_dir():
         text = extended(read_text(current / MODULE_FILE), plan, current / MODULE_FILE)
         text = with_affinity(with_access_logs(text, new.access_logs), new.affinity)
+        text = with_declared_data(text, new.disposable, new.replicated)
         with store.copied(current, {}, lambda _: None) as draft:
             (draft / MODULE_FILE).write_bytes(text.encode())
             yield draft

@@ -38,9 +38,9 @@ def web_images(lab):
     return {sh(lab, node, f"docker inspect --format '{{{{.Image}}}}' {WEB[0]}") for node in NODES}
 
 
-def test_a_volume_on_all_nodes_is_named_and_so_is_a_database_without_a_module(lab):
-    status, text = farmctl(lab, "node1", ADD.removesuffix(" --yes"))
-    assert (status != 0, "each node would keep the volume data for itself" in text) == (True, True), text
+def test_a_volume_on_all_nodes_is_refused_and_so_is_a_database_without_a_module(lab):
+    status, text = farmctl(lab, "node1", ADD)
+    assert (status != 0, "--disposable data" in text, containers(lab, "node1", "--all")) == (True, True, []), text
 
     status, text = farmctl(lab, "node1", f"{ADD} --service web")
     assert (status != 0, "web depends on db, which no module runs" in text) == (True, True), text
@@ -105,6 +105,33 @@ def test_a_token_changes_images_and_nothing_else(lab):
     stacks.write(lab, evil, "/srv/evil", "node3")
     status, text = farmctl(lab, "node3", f"deploy {remote} /srv/evil")
     assert (status != 0, "only the images" in text) == (True, True), text
+
+
+def test_no_release_brings_data_to_each_node_unless_they_are_disposable(lab):
+    remote = "--url 10.77.0.11:4807 --token-file /srv/token --ca-file /etc/farmd/ca.pem"
+    sh(lab, "node1", "printf 'FROM shop-web:2\\nVOLUME /cache\\n' | docker build --tag shop-web:3 -")
+    by_token = f"deploy {remote} --to shop-web --image web=shop-web:3"
+    before = web_images(lab)
+    stacks.write(lab, {"compose.override.yaml": "services: {web: {volumes: ['./spool:/spool']}}\n"})
+    for node, command, name in (("node3", by_token, "web:/cache"), ("node1", f"deploy {FOLDER} --yes", "spool")):
+        status, text = farmctl(lab, node, command)
+        assert (status != 0, f"--disposable {name}" in text, web_images(lab)) == (True, True, before), text
+    stacks.write(lab, {"compose.override.yaml": "services: {}\n"})
+
+    module_toml = "/etc/farmd/modules/shop-web/module.toml"
+    sh(lab, "node1", f"""sed -i '1i disposable = ["web:/cache"]' {module_toml}; farmctl apply""")
+    stacks.healthy(lab)
+    ctl(lab, "node3", by_token)
+    assert (web_images(lab) != before, "stack-data-on-each-node" in ctl(lab, "node1", "--json status")) == (True, False)
+
+    # As a stack from an earlier release of farmd.
+    sh(lab, "node1", f"sed -i 1d {module_toml}; farmctl apply")
+    Farm(lab).wait(
+        "a warning", lambda: "stack-data-on-each-node" in farmctl(lab, "node1", "--json status")[1], seconds=60
+    )
+    stacks.healthy(lab)
+    ctl(lab, "node3", "rollback release shop-web --yes")
+    assert web_images(lab) == before
 
 
 def test_the_site_survives_the_databases_node_which_then_catches_up(lab):

@@ -115,14 +115,8 @@ def test_a_cluster_that_pg_upgradecluster_has_put_at_the_vip_is_an_error(lab: La
 
 
 def test_redis_settings_and_nfs_files_and_handles_outlast_a_power_cut(lab: Lab, tmp_path: Path) -> None:
-    for command in (
-        "config set appendonly yes",
-        "config set appendfsync always",
-        "acl setuser shop on",
-        "config rewrite",
-    ):
+    for command in ("acl setuser shop on", "config rewrite"):
         assert redis(lab, command) == "OK"
-    Farm(lab).wait("the file is written", lambda: "aof_rewrite_in_progress:0" in redis(lab, "info persistence"))
     assert redis(lab, "mset " + " ".join(f"k{number} v" for number in range(200))) == "OK"
     client = lab.plan.host("client1").namespace
 

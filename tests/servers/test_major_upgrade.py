@@ -56,7 +56,6 @@ def test_the_new_version_has_all_rows_and_fails_over(make_servers: MakeServers, 
     add_module(lab, "postgresql", "postgresql", "--service postgresql@15-main")
     sql(lab, "CREATE TABLE t (client int, n int); CREATE TABLE old AS SELECT generate_series(1, 100)")
     open_redis(lab, "valkey")
-    must(lab, "node1", "sh", "-ec", recipe("how-to/redis.md", "config rewrite").replace("redis-cli", "valkey-cli"))
     add_module(lab, "redis", "valkey", "")
     must(lab, "node1", "farmctl", "drill", "valkey", "--standby")
 

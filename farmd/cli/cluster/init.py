@@ -28,6 +28,7 @@ from farmd.config import spellings
 from farmd.config.farm.values import Delivery
 from farmd.findings.catalogue.changes import SWITCH_DOES_NOT_FLOOD
 from farmd.findings.catalogue.client import FARMD_CANNOT_START
+from farmd.findings.catalogue.databases import INIT_SPREADS_DATABASE
 from farmd.findings.catalogue.founding import (
     JOIN_OF_CLONE,
     JOIN_OF_CLONE_OR_MOVED,
@@ -49,7 +50,8 @@ from farmd.findings.catalogue.usage import (
     OPTION_NEEDS_VIP,
     PORTS_OVERLAP,
 )
-from farmd.model.network.rules import Affinity, RuleBook, ServicePorts, at_port, may_be_site
+from farmd.model.database_ports import DATABASE_PORTS
+from farmd.model.network.rules import Affinity, Protocol, RuleBook, ServicePorts, at_port, may_be_site
 from farmd.operations.members import warn_of_missing_vote
 from farmd.operations.new_node import wait_until_serving
 from farmd.operations.progress import wait_until
@@ -142,6 +144,7 @@ def init(
         raise AFFINITY_NEEDS_PORT.error()
     if _is_member_already(session, address, ports, farm=name):
         return
+    _refuse_databases(ports)
     wheel.ensure(print_note)
     founding.check_new(founding.FOLDER)
     first_network = network.of_first(address, given_address, delivery)
@@ -381,6 +384,13 @@ def invitation_text(data: Mapping[str, str]) -> str:
     """Return the text that shows the `farmctl join` command to run on a new node."""
     line = f"farmctl join {data['address']} {data['token']}"
     return f"To let another node join, run this line on it within ten minutes:\n\n    {line}\n"
+
+
+def _refuse_databases(ports: Sequence[ServicePorts]) -> None:
+    """Raise Refused if one of the `ports`, which all nodes will serve, is a database's."""
+    for service in ports:
+        if service.protocol is Protocol.TCP and (database := DATABASE_PORTS.get(service.ports[0])):
+            raise INIT_SPREADS_DATABASE.error(port=service.ports[0], database=database)
 
 
 def _first_farm_toml(

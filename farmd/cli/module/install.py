@@ -103,6 +103,22 @@ UploadsOption = Annotated[
         help="Template on all nodes: a folder that every node writes. Template compose: also a volume; repeatable",
     ),
 ]
+DisposableOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--disposable",
+        metavar="PORT|VOLUME",
+        help="Template: a database or a stack's data that may be lost, such as a cache; repeatable",
+    ),
+]
+ReplicatedOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--replicated",
+        metavar="PORT|VOLUME",
+        help="Template on all nodes: a database or a stack's data that the nodes keep equal without farmd; repeatable",
+    ),
+]
 ToOption = Annotated[str, typer.Option("--to", metavar="MODULE:PORT", help="Template proxy: the application behind it")]
 ImageOption = Annotated[
     str, typer.Option("--image", metavar="SIZE", help="Template with data: keep the data in an image, e.g. 20G")
@@ -238,6 +254,8 @@ def add(
     ack: ModuleAckOption = "",
     backup: BackupOption = None,
     uploads: UploadsOption = None,
+    disposable: DisposableOption = None,
+    replicated: ReplicatedOption = None,
 ) -> None:
     """Add a module to all nodes, and start it. A database runs on one node at a time.
 
@@ -269,6 +287,7 @@ def add(
     )
     request = replace(request, ack=ack, backup=load_backup_file(backup) if backup else {})
     request = replace(request, uploads=_checked_uploads(uploads or []))
+    request = replace(request, disposable=tuple(disposable or ()), replicated=tuple(replicated or ()))
     request = replace(request, wanted=replace(wanted, hosts=tuple(host or ())))
     if folder is not None and str(source) == _VM:
         from farmd.libvirt.virsh import Domain

@@ -237,6 +237,7 @@ def _build_config(file: FarmFile, path: FilePath, host_name: str) -> FarmConfig:
         notify=_build_notify(file, folder),
         outside_vips=_outside_vips(file),
         client_limits=tuple((rule.name, rule.client_limits.value()) for rule in file.rule if rule.client_limits),
+        declared_rules=frozenset(rule.name for rule in file.rule if rule.disposable or rule.replicated),
         bgp=farm.bgp,
         routing_socket=None if node.routing_socket is None else folder / node.routing_socket,
     )

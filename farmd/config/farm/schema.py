@@ -396,6 +396,12 @@ class RuleTable(Table):
     client_limits: LimitsTable | None = None
     """[Limits for each client](../how-to/block-clients.md#limit-every-client), such as `{ connections = 20 }`, with the
     keys of a module's."""
+    disposable: bool = False
+    """The port is a database's, but each node has only a cache there. Else [such a
+    rule](../explain/replication.md#a-database-on-all-nodes) is refused."""
+    replicated: bool = False
+    """The port is a database's, and all nodes serve the same data there: it is a multi-primary database, read replicas,
+    or a proxy."""
 
 
 class MetricsTable(Table):

@@ -330,6 +330,8 @@ class ApplicationsConfig:
     """The groups of farm.toml itself, if it says `balance = "load"`. By name: those in force may have other indexes."""
     client_limits: tuple[tuple[str, ConnectionLimits], ...] = ()
     """The client limits by rule name, for each rule that has any."""
+    declared_rules: frozenset[str] = frozenset()
+    """The names of the rules of farm.toml that are `disposable` or `replicated`."""
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "vips", _AddressTuple(self.vips))

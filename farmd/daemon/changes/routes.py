@@ -37,6 +37,7 @@ from farmd.daemon.changes.requests import (
 )
 from farmd.daemon.changes.revision_check import check_revision, check_undo
 from farmd.daemon.changes.round import LOCK, NEWEST, TAKE
+from farmd.daemon.changes.spread_databases import refuse_spread_databases
 from farmd.daemon.changes.warnings import (
     node_warnings,
     paragraphs,
@@ -303,6 +304,8 @@ class ConfigurationRoutes(Controller):
         files, why = await asyncio.to_thread(self._reviewed_files, body, newest)
         serving = None if view is None else Prediction(self._config, view)
         after = await asyncio.to_thread(check_revision, Via.DIFF, newest, files, self._coordinator, serving)
+        if body.revision is None:
+            refuse_spread_databases(self._config, after)
         if body.ask_all:
             await self._coordinator.change(lambda _: (files, why), self._config.me.name, is_trial=True)
         diff = await asyncio.to_thread(difference, newest.files, files)

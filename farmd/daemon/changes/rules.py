@@ -20,6 +20,7 @@ from farmd.daemon.changes.cluster_rules import check_numbers, check_restart, che
 from farmd.daemon.changes.host_rules import check_node_table, refuse_wrong_card, taken_vips
 from farmd.daemon.changes.mirror_ends import mirrors_of
 from farmd.daemon.changes.proposal import Proposal, Via
+from farmd.daemon.changes.spread_databases import refuse_spread_databases
 from farmd.findings.catalogue.applications import ROLLBACK_SPLITS_APPLICATION
 from farmd.findings.catalogue.changes import (
     CHANGE_ENDS_MIRROR,
@@ -93,6 +94,11 @@ def _adds_no_idle_key(change: Proposal) -> None:
     for finding in idle_keys(change.after.modules):
         if finding not in old_findings:
             raise finding.as_error()
+
+
+def _spreads_no_database(change: Proposal) -> None:
+    """Refuse a change that sends a database's clients to several nodes. A rollback may bring back what has run."""
+    refuse_spread_databases(change.before, change.after)
 
 
 def _makes_no_busy_node_a_witness(change: Proposal) -> None:
@@ -312,6 +318,7 @@ RULES = (
     ChangeRule(_revives_no_mirror, {Via.ROLLBACK}),
     ChangeRule(_keeps_applications_as_deployed, {Via.ROLLBACK}),
     ChangeRule(_ends_no_mirror, _ENDS_MIRROR.keys()),
+    ChangeRule(_spreads_no_database, {Via.APPLY, Via.COMMAND, Via.RELOAD}),
     ChangeRule(_brings_no_removed_member_back, {Via.APPLY}),
     ChangeRule(_applies_no_untested_port, {Via.APPLY}),
     ChangeRule(_reloads_no_untested_port, {Via.RELOAD}),

@@ -13,6 +13,8 @@ from farmd.daemon.mirrors.status import disk_advice
 from farmd.daemon.modules.boot import disable_once
 from farmd.daemon.modules.layout import MirrorChange
 from farmd.daemon.modules.services import ApplicationCheckpoint
+from farmd.daemon.modules.syncing import make_durable
+from farmd.findings.catalogue.databases import NOT_MADE_DURABLE
 from farmd.findings.catalogue.host import START_FAILED
 from farmd.model.runtime.events import ModuleEventType
 from farmd.modules.machine import WaitReason
@@ -21,6 +23,8 @@ from farmd.modules.supervisor import ModuleSupervisor
 
 _START_AGAIN_S = 2.0
 """Seconds between two attempts."""
+_DURABLE_AGAIN_S = 30.0
+"""Each attempt may have the database write all its data."""
 MIRROR_STARTS = WaitReason("its mirror is still starting")
 _FAILS = "its mirror does not start"
 """Keep this short: headlines, tables and stories repeat it. The reason goes into the advice, and into an event."""
@@ -53,7 +57,8 @@ class MirrorStarter:
         """Try to create and start the module's mirror, at most every `_START_AGAIN_S` seconds.
 
         Before the start, the module's services are disabled at boot, and an application that runs outside farmd is
-        stopped. A failure is not raised, but logged and put into `wait_reason`.
+        stopped. A database whose files begin the mirror is made durable first. A failure is not raised, but logged and
+        put into `wait_reason`.
         """
         if time.monotonic() < self._due_s:
             return
@@ -62,11 +67,17 @@ class MirrorStarter:
             await self._change.before_creation()
             # Create the mirror before `stop_strays`: if creating it fails, the application serves on.
             await self._mirrors.ensure(self._mirror)
+            # Before the stop: the application may have all its data only in memory.
+            if self._supervisor.first_mark.exists() and not await make_durable(self._supervisor.config):
+                self.wait_reason = MIRROR_STARTS
+                return
             await self._disable_services()
             await self._checkpoint.write()
             await self._supervisor.stop_strays()
             await self._mirrors.keep_running(self._mirror)
         except (FarmError, OSError) as error:
+            if NOT_MADE_DURABLE.matches(error):
+                self._due_s = time.monotonic() + _DURABLE_AGAIN_S
             reason = self._explain_failure(error)
             before, self.wait_reason = (
                 self.wait_reason,

@@ -39,6 +39,7 @@ from farmd.daemon.modules.requests import (
     CommandBody,
 )
 from farmd.daemon.modules.services import ApplicationCheckpoint, StraySweep
+from farmd.daemon.modules.syncing import CommitWatch
 from farmd.daemon.modules.updating import ApplicationUpdate
 from farmd.daemon.network.firewall import firewall_problem
 from farmd.daemon.policy.eligibility import MET, MODULE, Condition, unmet
@@ -165,8 +166,8 @@ class PrimaryStandby(Controller, Placement):
             emit,
             lambda: self._seen.replica.role,
             lambda: self.change.not_yet_mirrored,
-            lambda: self.is_serving,
         )
+        self.commits = CommitWatch(supervisor.config, lambda: self.is_primary and self.is_serving, emit)
         self._alone_since_s = time.monotonic()
         self._followed: PrimaryStandby | None = None
         self._followers: list[PrimaryStandby] = []
@@ -259,6 +260,8 @@ class PrimaryStandby(Controller, Placement):
         yield from self.change.findings()
         if self.readiness.finding is not None:
             yield self.readiness.finding
+        if self.commits.finding is not None:
+            yield self.commits.finding
         yield from self.footprint.findings
         if self.update.manager_pid:
             yield APPLICATION_UPDATING(module=self._supervisor.config.name, pid=self.update.manager_pid)
@@ -333,6 +336,7 @@ class PrimaryStandby(Controller, Placement):
         name = self._supervisor.config.name
         helper_tasks = [asyncio.create_task(self.readiness.run(), name=f"readiness of {name}")]
         helper_tasks.append(asyncio.create_task(self.footprint.run(), name=f"footprint of {name}"))
+        helper_tasks.append(asyncio.create_task(self.commits.run(), name=f"commits of {name}"))
         if self._filter is not None:
             helper_tasks.append(asyncio.create_task(self.clients.run(), name=f"clients of {name}"))
         try:
@@ -409,6 +413,7 @@ class PrimaryStandby(Controller, Placement):
             await self.readiness.refuse_unfit_peer(
                 await firewall_problem(self._config, self._supervisor.config, self._peer)
             )
+            await self.commits.refuse_loss()
             for finding in await self.footprint.errors():
                 raise STANDBY_LACKS_FILES.error(
                     action=f"switchover of {module}", cause=finding.text, remedy=finding.remedy

@@ -34,7 +34,7 @@ from farmd.daemon.modules.owners import owner_ids
 from farmd.daemon.modules.requests import (
     DirectoriesBody,
 )
-from farmd.daemon.modules.syncing import unsynced_settings
+from farmd.daemon.modules.syncing import Lapse, durability_obstacle, unsynced_settings
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.findings.catalogue.cluster_folder import FIRST_DIRECTORY_MISSING
 from farmd.findings.catalogue.module_commands import (
@@ -129,8 +129,10 @@ async def plan(
         if not _module_of(module_plan.unit, config):
             old, before_ack = await asyncio.gather(maybe_too_old(nodes), maybe_too_old(nodes, needs_minor=8))
             _propose_drills(data, wanted.other, old)
-            if not before_ack and catalogue.unsynced_script([module_plan.unit]):
-                _propose_ack(data, await unsynced_settings([module_plan.unit]))
+            if catalogue.unsynced_script([module_plan.unit]):
+                lapses = await _propose_durability(data, module_plan.unit)
+                if not before_ack:
+                    _propose_ack(data, lapses)
     return data
 
 
@@ -146,6 +148,27 @@ def _propose_drills(data: PlanData, standby: str, old: Sequence[str]) -> None:
         )
     else:
         data["text"] = edit(data["text"], Set(("trial",), "auto"), file=MODULE_FILE)
+
+
+async def _propose_durability(data: PlanData, unit: str) -> list[str] | None:
+    """Tell in the plan `data` what becomes of the settings by which the database `unit` does not sync each commit.
+
+    Returns those that will stay, or None if they cannot be read.
+    """
+    lapses = await unsynced_settings([unit])
+    if lapses and catalogue.durable_script([unit]):
+        data["not_durable"] = await durability_obstacle([unit])
+        data["durability"] = (
+            f"{unit} has {listed(list(lapses))}. Before farmd stops it, it turns on the append-only file with a sync "
+            "for each write, and adds that to its configuration file. It keeps all keys"
+        )
+        return []
+    if lapses and (losing := [setting for setting, lapse in lapses.items() if lapse is not Lapse.UNSYNCED]):
+        data["durability"] = (
+            f"WARNING: a failover would lose commits, because {unit} has {listed(losing)}. The module is at risk until "
+            "you change that"
+        )
+    return None if lapses is None else list(lapses)
 
 
 def _propose_ack(data: PlanData, unsynced: Sequence[str] | None) -> None:

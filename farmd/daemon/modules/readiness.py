@@ -23,11 +23,9 @@ from farmd.config.mirror.reader import parse_host_port
 from farmd.config.module.values import TLS, ModuleConfig
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules.services import ApplicationCheckpoint
-from farmd.daemon.modules.syncing import unsynced_settings
 from farmd.daemon.network.firewall import is_silence
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.findings.catalogue.footprint import COMMIT_SYNC_UNKNOWN
 from farmd.findings.catalogue.module_commands import (
     MIRROR_DOES_NOT_ANSWER,
     PEER_IS_PRIMARY,
@@ -39,7 +37,6 @@ from farmd.findings.catalogue.module_commands import (
     SWITCHOVER_MIRROR_PORT,
 )
 from farmd.findings.catalogue.modules import (
-    COMMITS_NOT_SYNCED,
     DATA_NOT_MIRRORED,
     LINK_NOT_MIRRORED,
     LINKED_DATA_MISSING,
@@ -93,17 +90,13 @@ class PairReadiness(Controller):
         emit: EmitWithCause,
         role: Callable[[], ReplicaRole] = lambda: ReplicaRole.AWAY,
         not_yet_mirrored: Callable[[], list[str]] = list,
-        serves: Callable[[], bool] = lambda: True,
     ) -> None:
         """Set up the checks whether the mirror module `config` could fail over between this node and `peer`.
 
-        `role` returns this replica's role, and `serves` whether the application answers here. `not_yet_mirrored`
-        returns the directories of module.toml that the mirror still lacks.
+        `role` returns this replica's role. `not_yet_mirrored` returns the directories of module.toml that the mirror
+        still lacks.
         """
         super().__init__()
-        self._serves = serves
-        self._has_asked_database = False
-        """Whether the application has been asked for its settings since its last start."""
         self._role, self._checked_as, self._checked_s = role, ReplicaRole.AWAY, 0.0
         self.finding: Finding | None = None
         self._not_yet_mirrored = not_yet_mirrored
@@ -124,10 +117,6 @@ class PairReadiness(Controller):
         now_s, role = time.monotonic(), self._role()
         is_due = now_s >= self._checked_s + (_AGAIN_S if self.finding is None else _OPEN_S)
         is_due |= self._checked_without != self._not_yet_mirrored()
-        # Each start reads the settings anew, and a database that is still starting cannot be asked.
-        serves = self._serves() and self._config.pair is not None and self._config.pair.ack == "barrier"
-        is_due |= serves and not self._has_asked_database
-        self._has_asked_database = serves and role is ReplicaRole.PRIMARY
         if role in (ReplicaRole.PRIMARY, ReplicaRole.SECONDARY) and (role is not self._checked_as or is_due):
             self._checked_as, self._checked_s, self._checked_without = role, now_s, self._not_yet_mirrored()
             await self._check(role)
@@ -259,7 +248,7 @@ class PairReadiness(Controller):
         return finding.text if finding else ""
 
     async def _check_as_primary(self, *, validates: bool) -> None:
-        """Check for data outside the mirror, an outdated program and unsynced commits, and update the finding.
+        """Check for data outside the mirror and for an outdated program, and update the finding.
 
         If `validates`, also check the application's settings for errors.
         """
@@ -270,8 +259,7 @@ class PairReadiness(Controller):
             await ApplicationCheckpoint(self._config.services, lambda: None).write()
         outside = self._unmirrored_data_finding() if self._held else self._linked_data_missing(lacking)
         self._validation_error = await self._wrong_settings() if validates and not outside else None
-        finding = outside or self._validation_error or await self._outdated()
-        self._set_finding(finding or (await self._unsynced() if self._serves() else None))
+        self._set_finding(outside or self._validation_error or await self._outdated())
 
     def _set_finding(self, problem: Finding | None, lead: str = "") -> None:
         """Set the module's finding in the status to `problem`, or clear it for None, and emit an event if it is new.
@@ -324,18 +312,6 @@ class PairReadiness(Controller):
         return (
             SETTINGS_INVALID(module=self._config.name, mistakes="; ".join(mistakes.splitlines())) if mistakes else None
         )
-
-    async def _unsynced(self) -> Finding | None:
-        """Return a finding if the database's settings make `ack = "barrier"` lose commits, or cannot be read; else
-        None.
-        """
-        config = self._config
-        if not (config.pair and config.pair.ack == "barrier" and catalogue.unsynced_script(config.services)):
-            return None
-        settings = await unsynced_settings(config.services)
-        if settings is None:
-            return COMMIT_SYNC_UNKNOWN(module=config.name)
-        return COMMITS_NOT_SYNCED(module=config.name, settings=settings) if settings else None
 
     async def _outdated(self) -> Finding | None:
         """Return a finding if a service still runs a program file that was replaced; not every update restarts it."""

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Findings about what an application has on its primary and lacks on its standby."""
 
+from farmd.findings.catalogue.databases import DATA_ONLY_IN_MEMORY
 from farmd.findings.catalogue.libvirt_guests import GUEST_UNPROTECTED, STANDBY_CANNOT_RUN_GUEST
 from farmd.findings.catalogue.modules import DATA_NOT_MIRRORED
 from farmd.findings.catalogue.stacks import IMAGE_MISSING
@@ -54,13 +55,6 @@ CONTAINER_DATA_OUTSIDE = refusal(
     "Then restart {unit}, and add it again",
     runbook="containers",
 )
-COMMIT_SYNC_UNKNOWN = warning(
-    "commit-sync-unknown",
-    'may lose its last commits in a failover: it has ack = "barrier", and farmd cannot tell whether the database '
-    "syncs each commit",
-    'Let root ask the database on this node without a password prompt, or set ack = "strict" ' + _LOCAL,
-    runbook="change-module",
-)
 FOREIGN_LISTENER = error(
     "foreign-listener",
     "module {module} does not answer at its port {port}: {program} does, and {standby} may get no copy of its data",
@@ -109,7 +103,14 @@ LOSES_DATA = (DATA_NOT_MIRRORED, LINKED_WRITES_NOT_MIRRORED, CONTAINER_DATA_NOT_
 """With one of these errors, a module that moves leaves data behind."""
 WRITES_OUTSIDE = (WRITES_NOT_MIRRORED, CONTAINER_DATA_NOT_MIRRORED)
 """With one of these no drill passes, even if it is only a warning: the application may start well without its data."""
-STOPS_DRAIN = (*LOSES_DATA, STANDBY_USERS_DIFFER, IMAGE_MISSING, GUEST_UNPROTECTED, STANDBY_CANNOT_RUN_GUEST)
+STOPS_DRAIN = (
+    *LOSES_DATA,
+    DATA_ONLY_IN_MEMORY,
+    STANDBY_USERS_DIFFER,
+    IMAGE_MISSING,
+    GUEST_UNPROTECTED,
+    STANDBY_CANNOT_RUN_GUEST,
+)
 STANDBY_LACKS = (*STOPS_DRAIN, STANDBY_SETTINGS_DIFFER)
 
 STANDBY_LACKS_FILES = refusal("standby-lacks-files", "{action}", "{cause}", "{remedy}", runbook="switchover-refused")

@@ -199,12 +199,6 @@ SETTINGS_INVALID = error(
     "Fix that file on the primary, before the application restarts or moves",
     runbook="switchover-refused",
 )
-COMMITS_NOT_SYNCED = warning(
-    "commits-not-synced",
-    'may lose its last commits in a failover: it has ack = "barrier", and the database has {settings}',
-    'Let the database sync each commit, or set ack = "strict" with `farmctl module edit {module}`',
-    runbook="change-module",
-)
 RESTART_AFTER_UPDATE = warning(
     "restart-after-update",
     "still runs {program} as it was before an update",

@@ -73,6 +73,10 @@ STACK_UNFIT = refusal(
     "Nothing has changed",
     runbook=_GUIDE,
 )
+RELEASE_UNFIT = STACK_UNFIT.variant(
+    remedy="Nothing has changed. For a module that exists, --uploads, --disposable and --replicated are lists that an "
+    "admin writes with `farmctl module edit {stack}`"
+)
 STACK_IMAGE_UNAVAILABLE = refusal(
     "stack-image-unavailable",
     "service {service}",

@@ -14,12 +14,13 @@ from farmd.apps.translation import free_site_port
 from farmd.base.errors import FarmError
 from farmd.base.phrases import listed
 from farmd.base.terminal import printable
-from farmd.compose import reading, review, translation
+from farmd.compose import reading, translation
 from farmd.compose.override import HTTP_PORT
 from farmd.compose.reading import PlainProject
 from farmd.compose.stack import Stack
 from farmd.config import stacks
 from farmd.config.app.value_types import is_app_name
+from farmd.config.module.declared_data import with_declared_data
 from farmd.config.module.extend import with_affinity, with_data_settings, with_uploads
 from farmd.findings.catalogue import stacks as findings
 from farmd.findings.catalogue.upload_folders import UPLOADS_NOT_MOUNTED
@@ -34,7 +35,7 @@ from farmd.operations.compose.deploy import KIND_NAME, StackOrder
 from farmd.operations.module_add import NewModule, plan_mirror
 from farmd.operations.module_change import refuse_other_edits
 from farmd.operations.operator import Operator
-from farmd.operations.progress import Progress, Steps, warnings_of
+from farmd.operations.progress import Progress, Steps
 
 _HTTPS_PORT = 443
 
@@ -60,19 +61,20 @@ def add_stack(
     if name in texts:
         raise findings.STACK_EXISTS.error(module=name)
     refuse_other_edits(cluster, config, name)
-    release.refuse_obstacles(stack, name, texts, [vip])
     _refuse_unknown_uploads(stack, new.uploads)
+    accepted = {str(Path(given)) for given in (*new.uploads, *new.disposable, *new.replicated)}
+    release.refuse_obstacles(stack, name, texts, [vip], accepted)
     mirror = plan_mirror(cluster, config, wanted.other, operator)[0] if wanted.other else {}
     release.require_nodes(cluster, project.engine.name, stack, [wanted.other] if wanted.other else ())
     stack = yield from release.with_images(project, stack, None, is_first=True)
-    release.refuse_obstacles(stack, name, texts, [vip])  # Now with the ports and volumes of the images.
+    release.refuse_obstacles(stack, name, texts, [vip], accepted)  # Now with the ports and volumes of the images.
 
     compose = stacks.ComposeSettings(project.name, project.engine.name, tuple(picked))
     site = {"hosts": wanted.hosts, "port": _site_port(name, stack, texts, wanted.ports)} if wanted.hosts else {}
     text = translation.with_private_ports(translation.module_text(name, compose, vip, mirror=mirror, site=site), stack)
     ports = translation.served_ports(stack, text) | (set() if site else set(map(_parse_port, wanted.ports)))
     text = with_affinity(translation.with_rules(text, (), ports), new.affinity)
-    text = with_uploads(text, new.uploads)
+    text = with_declared_data(with_uploads(text, new.uploads), new.disposable, new.replicated)
     changes = {name: with_data_settings(text, name, new.ack, new.backup)}
     changes |= proxy_change(cluster, name, texts, vip) if site else {}
     patient_client(cluster).compare_configuration(module_tomls=changes, ask_all=True)
@@ -80,14 +82,8 @@ def add_stack(
     yield Progress("plan", changes[name], kind="result")
     for note in _notes(name, stack, wanted.other, has_clients=bool(ports or site)):
         yield Progress("plan", printable(note), kind="remark")
-    if places := review.unshared_data(stack, new.uploads):
-        warning = (
-            f"each node would keep {listed(places)} for itself, so what is written there reaches no other. "
-            "Name uploaded files with --uploads. For a database, add the module with --with NODE"
-        )
-        yield from warnings_of("plan", [printable(warning)])
     if not operator.yes:
-        operator.agree("Add this module?", default=not (wanted.other or places))
+        operator.agree("Add this module?", default=not wanted.other)
     source = yield from release.write_release(stack, None)
     try:
         first = ReleaseOrder(source=source, is_unpacked=True, check_timeout_seconds=APP_CHECK_S, force=True)
@@ -107,6 +103,9 @@ def _refuse_unfit_options(new: NewModule) -> None:
     unfit["--access-log"] = new.access_logs
     for option in filter(unfit.get, unfit):
         raise findings.STACK_USAGE.error(subject=option, cause="it is not for a Compose file", step="Leave it out")
+    if wanted.other and new.disposable:
+        cause = "a mirror has all of a stack's data"
+        raise findings.STACK_USAGE.error(subject="--disposable", cause=cause, step="Leave it out, or --with")
     if wanted.hosts and wanted.other:
         cause = "the proxy sends requests only to modules that run on all nodes"
         step = "Add the database with --service and --with, and then the other services with --host"

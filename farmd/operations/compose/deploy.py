@@ -30,7 +30,7 @@ from farmd.operations.apps.plan import module_texts
 from farmd.operations.archive import remove_unpacked
 from farmd.operations.clients import Clients
 from farmd.operations.compose import images, plain
-from farmd.operations.compose.release import stack_modules
+from farmd.operations.compose.release import refuse_spread_data, stack_modules
 from farmd.operations.deploy import KIND as RELEASE_KIND
 from farmd.operations.deploy import run_release_order
 from farmd.operations.module_change import wait_for_module
@@ -124,6 +124,7 @@ def _add(deployment: StackRun) -> Steps[Progress]:
     name, stack = order.name, _stack_in(order.release.source)
     if present := sorted(order.new_modules.keys() & module_texts(cluster).keys()):
         raise findings.STACK_EXISTS.error(module=present[0])
+    refuse_spread_data(stack, name, order.new_modules[name], None)
     engine = stack_modules(order.new_modules)[name].engine
     project = plain.plain_project(engine, stack)
     first_data = {"data_of": name, "data_on": deployment.record.leader} if stack.is_mirrored else {}
@@ -176,6 +177,8 @@ def _update(deployment: StackRun) -> Steps[Progress]:
             return done(f"{name} has these images already")
         if order.is_restricted and old:  # An image may declare other ports.
             images.refuse_other_ports(name, old, new)
+        if wanted or release.action == "deploy":  # A rollback may bring back what has run.
+            refuse_spread_data(new, name, texts[name], old)
         if old and new.is_mirrored:
             yield restart_notice(name)
         deployment.state.former = {name: texts[name]}

@@ -72,15 +72,41 @@ def draft_stack(project: PlainProject, config: dict[str, Any], picked: Sequence[
     return Stack(folder, config, images, folder, is_mirrored, data_binds, made_ns=time.time_ns())
 
 
-def refuse_obstacles(stack: Stack, name: str, texts: Mapping[str, str], vips: Collection[str]) -> None:
-    """Raise Refused with all that keeps the module `name` at `vips` from running `stack` beside the modules `texts`."""
+def refuse_obstacles(
+    stack: Stack, name: str, texts: Mapping[str, str], vips: Collection[str], accepted: Collection[str]
+) -> None:
+    """Raise Refused with all that keeps the module `name` at `vips` from running `stack` beside the modules `texts`.
+
+    `accepted` are the names of the data that each node may have for itself.
+    """
     elsewhere: set[str] = set()
     for other, compose in stack_modules(texts).items():
         if other != name and compose.project == stack.config["name"]:
             elsewhere.update(compose.services or stack.config["services"])
-    if obstacles := review.obstacles(stack, vips, elsewhere):
+    _refuse(stack, review.obstacles(stack, vips, elsewhere, accepted), exists=name in texts, module=name)
+
+
+def accepted_data(text: str, earlier: Stack | None) -> set[str]:
+    """Return the names of the data that each node of the module with this `text` may have for itself.
+
+    What its `earlier` release has already does not hold up a deployment: the status names that.
+    """
+    values = module_values(text)
+    names = {str(Path(str(name))) for key in ("uploads", "disposable", "replicated") for name in values.get(key, ())}
+    return names | (review.spread_names(earlier) if earlier else set())
+
+
+def refuse_spread_data(stack: Stack, name: str, text: str, earlier: Stack | None) -> None:
+    """Raise Refused if `stack` gives each node of the module `name` new data of its own, which `text` does not name."""
+    obstacles = list(review.spread_obstacles(stack, accepted_data(text, earlier)))
+    _refuse(stack, obstacles, exists=earlier is not None, module=name)
+
+
+def _refuse(stack: Stack, obstacles: Sequence[str], *, exists: bool, module: str) -> None:
+    if obstacles:
         lines = "".join(f"\n  - {printable(obstacle)}" for obstacle in obstacles)
-        raise findings.STACK_UNFIT.error(folder=stack.folder, obstacles=lines)
+        kind = findings.RELEASE_UNFIT if exists else findings.STACK_UNFIT
+        raise kind.error(folder=stack.folder, obstacles=lines, stack=module)
 
 
 def with_images(project: PlainProject, stack: Stack, earlier: Stack | None, *, is_first: bool) -> Steps[Stack]:

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 
@@ -12,7 +12,7 @@ from farmd.base.errors import FarmError
 from farmd.base.files.checkout import commit_note
 from farmd.base.phrases import listed
 from farmd.base.terminal import printable
-from farmd.compose import reading, review
+from farmd.compose import reading
 from farmd.compose.engine import ContainerEngine
 from farmd.compose.reading import PlainProject
 from farmd.compose.stack import Stack, StackImage
@@ -54,13 +54,14 @@ def update_stacks(
         is_mirrored = values[name].get("mode") == "mirror"
         stack = release.draft_stack(project, config, modules[name].services, is_mirrored=is_mirrored)
         vips = [table["address"] for table in values[name].get("vip", ())]
-        release.refuse_obstacles(stack, name, texts, vips)
+        release.refuse_obstacles(stack, name, texts, vips, release.accepted_data(texts[name], earlier))
         _refuse_lost_variables(name, folder)
         release.require_nodes(cluster, project.engine.name, stack, values[name].get("nodes", ()))
         stack = yield from release.with_images(project, stack, earlier, is_first=False)
+        release.refuse_spread_data(stack, name, texts[name], earlier)  # Now with the volumes of the images.
         stack = replace(stack, home=earlier.home if earlier else stack.home)
         with release.reading_folder(folder):
-            yield from warnings_of("plan", map(printable, _warnings(stack, earlier, values[name].get("uploads", ()))))
+            yield from warnings_of("plan", map(printable, _warnings(stack, earlier)))
         if earlier and earlier.digest == stack.digest:
             yield Progress("unchanged", f"{name}: nothing that its containers get has changed", kind="remark")
             continue
@@ -110,15 +111,13 @@ def _differences(name: str, stack: Stack, earlier: Stack | None) -> Iterator[str
     yield from (f"  {service} is removed" for service in before if service not in stack.images)
 
 
-def _warnings(stack: Stack, earlier: Stack | None, uploads: Collection[str]) -> Iterator[str]:
+def _warnings(stack: Stack, earlier: Stack | None) -> Iterator[str]:
     """Yield what `stack` does to data that its owner may not expect after the `earlier` release. Raises OSError."""
     if earlier is None:
         return
     places = {data.place for data in earlier.data_mounts()}
     if titles := sorted({data.title for data in stack.data_mounts() if data.place not in places}):
         yield f"{listed(titles)} is new in the mirror, and gets only the files of its image or of this folder"
-    if len(own := review.unshared_data(stack, uploads)) > len(review.unshared_data(earlier, uploads)):
-        yield f"each node keeps {listed(own)} for itself, so what is written there reaches no other"
     for folder in reading.changed_data_folders(stack, earlier.made_ns):
         if any(data.mount.get("source") == str(folder) and data.place in places for data in stack.data_mounts()):
             yield f"the changes in {folder} are not deployed: containers use the mirror's copy of a writable folder"

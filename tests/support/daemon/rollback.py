@@ -22,7 +22,7 @@ def order(cluster: Cluster, **body: Any) -> int:
 def before_a_database(home: Path, port: int) -> tuple[Cluster, Path]:
     """Revision 1 has a rule for `port`. node0 has the files of a mirror module for port 5432, which nobody applied."""
     cluster = Cluster(home)
-    rule = f'[[rule]]\nname = "first"\nvip = "192.0.2.100"\nprotocol = "tcp"\nport = {port}\n'
+    rule = f'[[rule]]\nname = "first"\nvip = "192.0.2.100"\nprotocol = "tcp"\nreplicated = true\nport = {port}\n'
     order(cluster, farm_toml=cluster.files("node0").farm_toml + rule)
     module = home / "node0/modules/db"
     module.mkdir(parents=True)

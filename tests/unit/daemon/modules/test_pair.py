@@ -482,6 +482,7 @@ async def test_a_swap_to_a_server_that_is_off_says_so() -> None:
 async def test_status_says_once_why_a_mirror_does_not_start(tmp_path: Path, *, is_wanted: bool) -> None:
     """`is_wanted`: the mirror has run before."""
     reason, tell, keeper = "/srv: these use it: sh. Stop them", MagicMock(), AsyncMock(waits_for=WaitReason(""))
+    keeper.first_mark = tmp_path / "first"
     config = MirrorConfig("db", "0" * 32, 1, (Directory("/srv"),), "192.0.2.1:7800", "192.0.2.2:7800")
     save(tmp_path / "db", config)
     if is_wanted:
