@@ -204,6 +204,7 @@ def _module_name(new: NewModule, domain: Domain) -> str:
     unfit = {"--vip": wanted.vip, "--port": wanted.ports, "--service": wanted.service, "--image": wanted.image}
     unfit |= {"--to": wanted.to, "--host": wanted.hosts, "--access-log": new.access_logs, "--uploads": new.uploads}
     unfit |= {"--set": tuple(new.macros), "--affinity": new.affinity or ""}
+    unfit |= {"--disposable": new.disposable, "--replicated": new.replicated}
     for option in filter(unfit.get, unfit):
         cause = "it is not for a libvirt guest, which has an address of its own"
         raise findings.GUEST_USAGE.error(subject=option, cause=cause, step="Leave it out")

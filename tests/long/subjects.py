@@ -31,7 +31,8 @@ _DATABASES = (
     "servers/guard_mount servers/held_writes servers/image servers/interrupted_resync servers/major_upgrade "
     "servers/new_disk servers/ordinary_services servers/postgresql_layouts servers/ready_mirrors "
     "servers/recover servers/restored servers/shutdown servers/standby_drill servers/two_mirrors "
-    "servers/backups servers/file_users servers/total_loss servers/updates servers/wrong_settings servers/libvirt"
+    "servers/backups servers/file_users servers/total_loss servers/updates servers/wrong_settings servers/libvirt "
+    "servers/durable_databases"
 )
 _SHARED_PATHS = (
     "lab/deploy lab/sync servers/application* servers/caddy servers/deployments servers/sync servers/wordpress "

@@ -17,7 +17,6 @@ from tests.servers import database
 from tests.servers.conftest import MakeServers
 from tests.servers.counting import asking
 from tests.servers.database import PAIR, add_module, committing_clients, must, other, wait_state
-from tests.servers.documents import recipe
 from tests.servers.redis_and_nfs import ASK_REDIS, REDIS, on_each, open_redis, servers_with
 from tests.support.servers.distribution_upgrade import APT
 
@@ -53,7 +52,6 @@ def lab(module_servers: MakeServers, package: Path) -> Lab:
     database.protect(lab, package)
     must(lab, "node1", "mariadb", "-e", "CREATE DATABASE kept")
     open_redis(lab)
-    must(lab, "node1", "sh", "-ec", recipe("how-to/redis.md", "config rewrite"))
     add_module(lab, "mariadb", "mariadb", "")
     add_module(lab, "redis", "redis", "")
     return lab

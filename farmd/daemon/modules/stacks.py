@@ -12,7 +12,7 @@ from typing import cast
 from farmd.base import programs
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.net.codec import to_json
-from farmd.compose import node_files
+from farmd.compose import node_files, review
 from farmd.compose.engine import PROJECT_LABEL, ContainerEngine, name_of
 from farmd.compose.guard import guard_rules
 from farmd.compose.images import lacking_images
@@ -23,6 +23,7 @@ from farmd.config.module.values import ModuleConfig
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue import stacks as findings
+from farmd.findings.catalogue.databases import STACK_DATA_ON_EACH_NODE
 from farmd.findings.finding import Finding
 from farmd.host import systemd, writes
 from farmd.model.cluster.nodes import Role
@@ -64,7 +65,8 @@ class ComposeStacks(Controller):
             if cause := await self._remove(name):
                 found.append(findings.STACK_LEFT_OVER(stack=name, node=self._me, cause=cause))
         # After a removal, too: the sync agent may have made the folder again before it got its new settings.
-        again_s = _OPEN_S if found else _AGAIN_S if self._modules or former else UNTIL_WOKEN
+        may_pass = not all(map(STACK_DATA_ON_EACH_NODE.matches, found))
+        again_s = _OPEN_S if may_pass else _AGAIN_S if self._modules or former else UNTIL_WOKEN
         return StepResult(found, again_s=again_s)
 
     def _set_up(self, module: ModuleConfig) -> None:
@@ -106,6 +108,8 @@ class ComposeStacks(Controller):
                     await asyncio.to_thread(engine.remove, container, with_volumes=True)
             if (stack := await asyncio.to_thread(node_files.load_stack, name)) is None:
                 return []
+            if places := review.unshared_data(stack, (*module.uploads, *module.disposable, *module.replicated)):
+                found.append(STACK_DATA_ON_EACH_NODE(module=name, places=places))
             if lacking := await asyncio.to_thread(lacking_images, engine, name, stack):
                 found.append(findings.IMAGE_MISSING(images=[stack.images[lack].name for lack in lacking], **about))
             strays = await asyncio.to_thread(stray_containers, engine, name, module.compose)
