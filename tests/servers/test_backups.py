@@ -71,8 +71,9 @@ def test_the_template_chooses_barrier_and_a_change_disturbs_no_client(lab, tmp_p
         sql(lab, "ALTER DATABASE shop SET synchronous_commit = off")
         edit(lab, lambda text: text.replace('"strict"', '"barrier"'))
         wait_ack("barrier")
-        wait_for(lab, "a warning", lambda: "synchronous_commit = off" in problems(lab, "node1")["commits-not-synced"])
+        wait_for(lab, "an error", lambda: "synchronous_commit = off" in problems(lab, "node1")["commits-not-synced"])
         sql(lab, "ALTER DATABASE shop RESET synchronous_commit")
+    wait_for(lab, "the error is gone", lambda: "commits-not-synced" not in problems(lab, "node1"))
     assert len({commit.server for commit in commits.seen()}) == 1
     assert "lost" not in (tmp_path / "ledger").read_text()
 

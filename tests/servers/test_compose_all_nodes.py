@@ -108,8 +108,10 @@ def test_a_token_changes_images_and_nothing_else(lab):
 
 
 def test_no_release_brings_data_to_each_node_unless_they_are_disposable(lab):
-    remote = "--url 10.77.0.11:4807 --token-file /srv/token --ca-file /etc/farmd/ca.pem"
-    sh(lab, "node1", "printf 'FROM shop-web:2\\nVOLUME /cache\\n' | docker build --tag shop-web:3 -")
+    token = json.loads(sh(lab, "node1", "farmctl --json user token builder --app shop-web"))["data"]["token"]
+    stacks.write(lab, {"builder": token}, "/srv", "node3")
+    remote = "--url 10.77.0.11:4807 --token-file /srv/builder --ca-file /etc/farmd/ca.pem"
+    sh(lab, "node1", "printf 'FROM shop-web:latest\\nVOLUME /cache\\n' | docker build --tag shop-web:3 -")
     by_token = f"deploy {remote} --to shop-web --image web=shop-web:3"
     before = web_images(lab)
     stacks.write(lab, {"compose.override.yaml": "services: {web: {volumes: ['./spool:/spool']}}\n"})

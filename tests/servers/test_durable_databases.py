@@ -55,8 +55,16 @@ def test_no_database_is_spread_over_all_nodes(lab):
     assert lab.api("node1").modules().data["modules"] == []
 
 
+def test_a_redis_that_farmd_cannot_make_durable_is_refused(lab):
+    sh(lab, f"{LOCAL_REDIS} acl setuser default -config")
+    assert refusal(lab, f"module add redis --vip {VIP} --with node2 --yes") == "not-made-durable"
+    assert lab.api("node1").modules().data["modules"] == []
+    sh(lab, "systemctl restart redis-server")
+
+
 def test_redis_keeps_the_keys_that_were_only_in_its_memory_and_each_one_that_it_has_acknowledged(lab):
-    sh(lab, f"{LOCAL_REDIS} config set save ''")
+    # The delay makes the first append-only file take as long as that of a large database.
+    sh(lab, f"{LOCAL_REDIS} config set save '' rdb-key-save-delay 20")
     sh(lab, f"""{LOCAL_REDIS} eval "for i = 1, {OLD_KEYS} do redis.call('set', 'old' .. i, i) end" 0""")
 
     add_module(lab, "redis", "redis", "")

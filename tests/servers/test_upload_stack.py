@@ -62,8 +62,10 @@ def test_a_volume_has_its_files_on_all_nodes(lab):
     status, text = farmctl(lab, "node1", f"{ADD} --uploads medai")
     assert (status != 0, "Name one of avatars and media" in text) == (True, True), text
 
-    text = ctl(lab, "node1", f"{ADD} --uploads media")
-    assert "would keep /srv/gallery/avatars for itself" in text
+    status, text = farmctl(lab, "node1", f"{ADD} --uploads media")
+    assert (status != 0, "--uploads avatars" in text, "--uploads media" in text) == (True, True, False), text
+
+    ctl(lab, "node1", f"{ADD} --uploads media --disposable ./avatars")
     stacks.healthy(lab)
     assert [put(lab, node, f"media/{node}") for node in NODES] == [True] * 3
     wait_everywhere(lab, "media/logo", "media/early", *(f"media/{node}" for node in NODES))
