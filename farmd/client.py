@@ -658,6 +658,7 @@ class Client:
         body |= {"image": wanted.image} if wanted.image else {}
         body |= {"to": wanted.to} if wanted.to else {}
         body |= {"hosts": "\n".join(wanted.hosts)} if wanted.hosts else {}
+        body |= {"allow_from": " ".join(wanted.allow_from)} if wanted.allow_from else {}
         body |= {"to_is_new": True} if wanted.to_is_new else {}
         body |= {"ports": " ".join(wanted.ports), "directories": "\n".join(wanted.directories)}
         return self._call("POST", f"/v1/catalogue/{quote(name, safe='')}", "ModulePlan", body)
@@ -724,13 +725,20 @@ class Client:
         return self._call("POST", f"/v1/mirrors/{quote(name, safe='')}/{quote(verb, safe='')}", "Operation", body)
 
     def firewall(
-        self, ports: Sequence[str], *, peer: str = "", opens: bool = False, vips: Sequence[str] = ()
+        self,
+        ports: Sequence[str],
+        *,
+        peer: str = "",
+        opens: bool = False,
+        vips: Sequence[str] = (),
+        sources: Sequence[str] = (),
     ) -> Answer[Any]:
         """Return which `ports`, such as `80/tcp`, this node's firewall closes to clients or `peer`. `opens` opens them.
 
-        `vips` has the VIP of each port, which tells the node by which interface the clients come.
+        `vips` has the VIP of each port, which tells the node by which interface the clients come. `sources` are the
+        networks of the clients, if not everybody is one.
         """
-        body = {"ports": list(ports), "peer": peer, "open": opens}
+        body = {"ports": list(ports), "peer": peer, "open": opens} | ({"sources": list(sources)} if sources else {})
         # Not in the body, where an earlier release refuses what it does not know.
         query = f"?{urlencode({'vips': ','.join(vips)})}" if vips else ""
         return self._call("POST", f"/v1/firewall{query}", "Firewall", body, extra_s=80.0)

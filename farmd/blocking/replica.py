@@ -219,6 +219,11 @@ class BlockReplica:
             self._peers = {name: peer for name, peer in self._saved_peers.items() if self._config.member(name)}
 
 
+def addresses_in(page: ChangesPage) -> list[str]:
+    """Return the addresses that the sender of `page` has on the clients' networks."""
+    return list(map(network_text, _decoded(page["addresses"])))
+
+
 def _block_data(change: BlockChange, networks: Collection[PackedNetwork]) -> BlockData:
     """Return the API's description of the block `change`, limited to `networks`."""
     return BlockData(

@@ -36,6 +36,7 @@ from farmd.findings.catalogue.console import (
     NO_SUCH_TEMPLATE,
 )
 from farmd.model.answers import PlanData
+from farmd.model.reach import clients_text
 from farmd.model.runtime.callers import AccessRole
 from farmd.model.storydata import StoryData
 from farmd.traffic.history import ALL_SERVICES
@@ -141,6 +142,11 @@ async def service_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress)
         "data": path_facts(seen) if replicas is None else servicepage.data_facts(seen, shown_service, replicas),
         "application": servicepage.application(seen, shown_service),
         "rules": rules,
+        "reach": [
+            (", ".join(reach["ports"]), clients_text(reach))
+            for reach in seen.status.get("reach", ())
+            if reach["module"] == name
+        ],
         "in_sync": replicas is not None and replicas.in_sync,
         "is_stopped": is_stopped(seen, name),
         "compared": None if replicas is None else comparison(replicas),
@@ -278,7 +284,7 @@ async def add_module_page(poller: ClusterPoller, visit: Visit, wanted: PageAddre
     catalogue = (await visit.get("/v1/catalogue")).data
     if ready not in catalogue["modules"]:
         raise NO_SUCH_TEMPLATE.error(template=ready)
-    names = ("vip", "service", "ports", "with", "to")
+    names = ("vip", "service", "ports", "with", "to", "allow_from")
     asked = {name: given[name].strip() for name in names if given.get(name)}
     asked["directories"] = given.get("directories", "").replace("\r", "")
     values: dict[str, Any] = {

@@ -60,6 +60,7 @@ from farmd.daemon.network.limit_refusals import LimitRefusals
 from farmd.daemon.network.link_load import LinkLoad
 from farmd.daemon.network.orphans import OrphanedClients
 from farmd.daemon.network.owner_routes import OwnerRoutes
+from farmd.daemon.network.private_ports import PrivatePorts
 from farmd.daemon.network.proxied_servers import ProxiedServers
 from farmd.daemon.network.proxies import NodeProxies
 from farmd.daemon.network.proxy_blocks import ProxyBlocks
@@ -101,6 +102,7 @@ class LocalFarm:
         facts: Sequence[InterfaceFacts],
         daemon: DaemonLifetime,
         nodes: ClusterNodes,
+        private_ports: PrivatePorts,
     ) -> None:
         """Create this node's engine supervisor and controllers, and add them to `daemon`.
 
@@ -111,6 +113,7 @@ class LocalFarm:
         self._daemon, self._hash_key = daemon, configs.current.ring.hash_key
         self._filter = filter_
         self._facts = facts
+        self._private_ports = private_ports
         self._on_in_force: Callable[[], None] = lambda: None
         self._events, self._emit = daemon.events, daemon.emit
         self._last_census: asyncio.Task[None] | None = None
@@ -148,6 +151,7 @@ class LocalFarm:
             ledger = traffic.ledger
             daemon.add(LimitRefusals(config, filter_.limits, emit))
         daemon.add(blocks := ClientBlocks(config, self._hash_key, nodes, clients, self.heard, self._interfaces))
+        blocks.on_addresses = private_ports.note_addresses
         daemon.add(ProxiedServers(config, self._eligibility, emit))
         daemon.add(ProxyBlocks(config, blocks.replica))
         daemon.add(CloneMonitor(configs, emit))
@@ -157,7 +161,16 @@ class LocalFarm:
             gateway = GatewayMonitor(config.gateway, lambda: self._interfaces()[0], config, engine, lockout)
             daemon.add(gateway)
         self._modules = ModuleManager(
-            config, engine, self._eligibility, self._weights, daemon, nodes, filter_, keys, proxies
+            config,
+            engine,
+            self._eligibility,
+            self._weights,
+            daemon,
+            nodes,
+            filter_,
+            keys,
+            proxies,
+            private_ports.refuse_start,
         )
         self._modules.routes = module_routes.paths(self._modules, config, nodes)
         daemon.add(self._modules)
@@ -184,7 +197,7 @@ class LocalFarm:
         supervisors, holder = self._modules.supervisors, rolling.holder if rolling else lambda: ""
         daemon.add(ApplicationSecrets(config, engine, self._eligibility, nodes, supervisors, holder, emit))
         daemon.add(ApplicationUnits(config, emit))
-        daemon.add(ComposeStacks(config, emit))
+        daemon.add(ComposeStacks(config, emit, private_ports.refuse_start))
         daemon.add(LibvirtGuests(config, self._modules, emit))
         gate = self._modules.prerequisites.sync_gate
         daemon.add(SharedPaths(config, configs.current.ring, engine, self._eligibility, daemon, gate))
@@ -348,7 +361,8 @@ class LocalFarm:
         return None
 
     def _write_filter(self, newest: KeyedConfig) -> None:
-        """Write the filter's tables for the configuration `newest` ahead of time, if this node has a filter."""
+        """Guard the private ports of the configuration `newest` ahead of time, and write the filter's tables for it."""
+        self._private_ports.follow(self._config, newest.config)
         if self._filter is not None:
             write_ahead(newest, self._filter, self._interfaces(), self._config)
 

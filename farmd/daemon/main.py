@@ -49,6 +49,7 @@ from farmd.daemon.mirrors.orphans import OrphanedMirrors
 from farmd.daemon.mirrors.status import ServerNames
 from farmd.daemon.modules.restores import RestoreRoutes
 from farmd.daemon.modules.upload_agents import FormerUploadFolders
+from farmd.daemon.network.private_ports import PrivatePorts
 from farmd.daemon.network.proxied_servers import FormerProxiedServers
 from farmd.daemon.network.setup import clear_host, purge_host, purge_or_log, set_up, set_up_unfiltered
 from farmd.daemon.network.survey import SurveyRoutes
@@ -57,6 +58,7 @@ from farmd.daemon.runtime.context import Ending
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.server import Daemon
 from farmd.filter.control import Filter
+from farmd.host.firewall import private
 from farmd.host.launch import PlainProcesses, SystemdUnits
 from farmd.model.cluster.nodes import Role
 from farmd.model.network.interfaces import InterfaceFacts
@@ -100,6 +102,8 @@ def main() -> None:
     try:
         if arguments.purge:
             purge_host(load_at_start(arguments.config, as_ordered=arguments.as_ordered)[0].config)
+            with suppress(OSError):  # A node without nft has no rules.
+                private.write(private.table_text([], []))
             return
         server = reader.without_farm(arguments.config)
         # A truncated file names no farm either. So believe it only after `farmctl node leave`, or if the file is gone.
@@ -112,7 +116,9 @@ def main() -> None:
         else:
             with suppress(OSError):
                 RevisionArchive(server.state_dir).set_used(None)
-            _run(_make_daemon(arguments, server))
+            daemon = _make_daemon(arguments, server)
+            daemon.add(PrivatePorts(server.api_socket.parent, daemon.emit))
+            _run(daemon)
     except ConfigError as error:
         sys.stderr.write(excerpt.render(error) + "\n")
         _record_start_failure(arguments, excerpt.render(error))
@@ -181,6 +187,7 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
     daemon.add(Patching(config, daemon.launcher, operations))
     daemon.add(RestoreRoutes(config.state_dir, daemon.launcher))
     daemon.add(Scheduler(config, nodes, lambda: daemon.guard.accounts, daemon.emit))
+    daemon.add(private_ports := PrivatePorts(config.api_socket.parent, daemon.emit))
     waits = False
     if arguments.has_left_the_farm:
         daemon.left = config
@@ -191,6 +198,7 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
     else:
         configs = LocalConfigs.make(newest)
         waits, config = configs.waits, configs.current.config
+        private_ports.follow(config, newest.config)  # Before any VIP is added, and any module starts.
         filter_: Filter | None = None
         facts: tuple[InterfaceFacts, ...] = ()
         try:
@@ -205,7 +213,7 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
             if edit := undo_unfit_edit(newest.config, coordinator.archive):
                 daemon.emit("configuration.edited", edit)
             raise
-        daemon.farm = LocalFarm(configs, config, filter_, facts, daemon, nodes)
+        daemon.farm = LocalFarm(configs, config, filter_, facts, daemon, nodes, private_ports)
         folder.note_used(newest.config, files)
         record_mirror_ports(newest.config)
         daemon.farm.when_in_force(

@@ -27,6 +27,10 @@ class ReadyOptions:
     """A proxy: the same change adds the application, so nothing has to listen on its port yet."""
     hosts: tuple[str, ...] = ()
     """A proxy: `to` gets only the requests for these host names, as a site."""
+    allow_from: tuple[str, ...] = ()
+    """Who reaches its ports beside the nodes: addresses and networks, or `nodes`, or `everybody`."""
+    is_vip_outside: bool = False
+    """Only a balancer outside has the VIP. The daemon says so; no person does."""
 
 
 @dataclass(frozen=True, slots=True)

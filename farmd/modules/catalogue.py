@@ -27,8 +27,10 @@ from farmd.checks.dns import DnsCheck
 from farmd.checks.http import HttpCheck
 from farmd.checks.probe import CheckFailed
 from farmd.checks.tcp import TlsCheck
+from farmd.config.edit import Set, edit
 from farmd.config.farm.values import THIS_NODE
 from farmd.config.mirror.reader import overlap
+from farmd.config.module.reach import parse_allowed
 from farmd.config.module.values import MIRROR_PORT, TLS, ModuleMode
 from farmd.config.toml_text import read_text, tables
 from farmd.findings.catalogue.files import (
@@ -46,12 +48,13 @@ from farmd.findings.catalogue.files import (
     UNIT_NOT_INSTALLED,
     UNIT_NOT_RUNNING,
 )
+from farmd.findings.catalogue.reach import REDIS_WITHOUT_PASSWORD
 from farmd.host import datafolders, package_files, processes, settings_files, systemd
 from farmd.host.cgroups import group_of, paths_by_id
-from farmd.host.net.listeners import listeners
+from farmd.host.net.listeners import Listener, listeners
 from farmd.model.module_options import ReadyOptions
 from farmd.model.network.rules import Address, Protocol, at_port
-from farmd.modules import discovery
+from farmd.modules import discovery, widening
 
 _FOLDER = Path(__file__).parent / "ready"
 _POLL_S = 2.0
@@ -290,6 +293,7 @@ async def plan(
         entry = next((template for template in entries_for(unit) if template.replaces_farm), entry)
     entry = entry.for_command(state.exec_start)
     notes = [entry.note] if entry.note else []
+    entry = await _with_redis_opened(entry, unit, state, wanted)
     ports, vip = _choose_ports(entry, unit, state, wanted, notes), ip_address(wanted.vip)
     checked = [port for port in ports if port == _NAMES or port.endswith("/tcp")]
     checks = [
@@ -323,8 +327,10 @@ async def plan(
         ]
     text = _render_module_toml(entry, unit, vip, ports, [line for line in checks if line], pair)
     settings = _unit_settings(entry, unit)
+    if settings and entry.opened_by and (clients := _former_clients(state, ports)) is not None:
+        text = edit(text, Set(("allow_from",), clients))
     notes += [entry.settings_note] if settings and entry.settings_note else []
-    start_s = entry.start_s if "ExecStart" in settings else state.start_s
+    start_s = entry.start_s if entry.start_s and "ExecStart" in settings else state.start_s
     # HAProxy may stand before a database, and then logs no status.
     is_web = not _WEB_PORTS.isdisjoint(ports) or any(check.startswith("http") for check in checks)
     logs = tuple(entry.access_logs.get(unit.removesuffix(".service"), ())) if is_web else ()
@@ -367,6 +373,40 @@ def _resolve_state_link(path: str, state: systemd.UnitState) -> str:
     return str(real) if any(map(real.is_relative_to, state.state_directories)) else path
 
 
+def _listening(state: systemd.UnitState) -> list[Listener]:
+    """Return the listening TCP sockets of the unit in `state`."""
+    groups = paths_by_id(filter(None, (state.cgroup, *_child_cgroups(state.main_pid))))
+    return [listener for listener in listeners(Protocol.TCP) if listener.cgroup in groups]
+
+
+def _former_clients(state: systemd.UnitState, ports: Sequence[str]) -> list[str] | None:
+    """Return the networks that reach all TCP `ports` of the unit in `state` now; None for everybody."""
+    sockets, narrowest = _listening(state), None
+    for port in ports:
+        clients = widening.former_clients([socket.address for socket in sockets if f"{socket.port}/tcp" == port])
+        if clients is not None:
+            narrowest = clients if narrowest is None else [network for network in narrowest if network in clients]
+    return narrowest
+
+
+async def _with_redis_opened(
+    entry: ReadyModule, unit: str, state: systemd.UnitState, wanted: ReadyOptions
+) -> ReadyModule:
+    """Return `entry` with the settings that let a Redis answer at the VIP, if `unit` is one that listens on loopback.
+
+    Raises BadRequest if it has no password, and `wanted` names clients beside the nodes.
+    """
+    sockets = _listening(state) if entry.speaks == "redis" and not wanted.is_vip_outside else []
+    if not sockets or not all(socket.address.is_loopback for socket in sockets):
+        return entry
+    has_password = await widening.redis_has_password(sockets[0].address, sockets[0].port)
+    if not has_password and parse_allowed(wanted.allow_from) != []:
+        raise REDIS_WITHOUT_PASSWORD.error(unit=unit)
+    command = widening.redis_command(state.exec_start, ip_address(wanted.vip), has_password=has_password)
+    note = "" if has_password else f"{unit} has no password. Set requirepass before you let further clients in"
+    return replace(entry, settings={**entry.settings, "ExecStart": command}, settings_note=note) if command else entry
+
+
 def _choose_ports(
     entry: ReadyModule, unit: str, state: systemd.UnitState, wanted: ReadyOptions, notes: list[str]
 ) -> tuple[str, ...]:
@@ -386,7 +426,7 @@ def _choose_ports(
             raise LISTENS_ON_LOOPBACK.error(unit=unit, setting=entry.opened_by)
         notes.append(
             f"{unit} listens only for programs on this node now. farmd will make it listen on the network, too. "
-            "Check that its own access rules let your clients in, and nobody else"
+            "Check that its own access rules let your clients in"
         )
         return (*loopback_ports, *chosen)
     if not chosen and entry.ports:

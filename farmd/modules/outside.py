@@ -55,3 +55,5 @@ class DaemonCalls:
     node: str = ""
     """This node's name."""
     commands: SharedCommands = field(default_factory=SharedCommands)
+    refuse_start: Callable[[], None] = lambda: None
+    """Raises FarmError if the application must not start on this node now."""

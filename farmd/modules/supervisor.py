@@ -114,9 +114,7 @@ class ModuleSupervisor:
             calls,
             lambda s: self.placement.was_held(s),
         )
-        self._application = ApplicationRunner(
-            config, self.scripts, outside.emit, self.agents, lambda: self.placement.before_start()
-        )
+        self._application = ApplicationRunner(config, self.scripts, outside.emit, self.agents, self._before_start)
         standby_scripts = ScriptRunner(config, ControlGroup(f"{group}-standby"), folder, outside.socket)
         self._standby = StandbyScripts(config, standby_scripts, self._file, outside.emit)
         self._is_prepared = False
@@ -547,6 +545,10 @@ class ModuleSupervisor:
             self._emitted_state = self.state
             self._outside.emit(ModuleEventType.STATE, f"is {self.state}", "", {"runs": self.machine.serves})
         self._execute(commands)
+
+    async def _before_start(self) -> None:
+        self._outside.refuse_start()
+        await self.placement.before_start()
 
     def _settle(self) -> None:
         """Make the checks, this node's share of clients and the state file agree with the state machine.

@@ -205,6 +205,7 @@ def _module_name(new: NewModule, domain: Domain) -> str:
     unfit |= {"--to": wanted.to, "--host": wanted.hosts, "--access-log": new.access_logs, "--uploads": new.uploads}
     unfit |= {"--set": tuple(new.macros), "--affinity": new.affinity or ""}
     unfit |= {"--disposable": new.disposable, "--replicated": new.replicated}
+    unfit["--allow-from"] = wanted.allow_from
     for option in filter(unfit.get, unfit):
         cause = "it is not for a libvirt guest, which has an address of its own"
         raise findings.GUEST_USAGE.error(subject=option, cause=cause, step="Leave it out")

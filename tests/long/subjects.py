@@ -18,7 +18,7 @@ _PACKETS = (
 _NETWORK = (
     "lab/bgp lab/cut_off lab/delivery lab/external lab/floating lab/guests lab/host lab/nat lab/neighbours "
     "lab/probes lab/provider_ip lab/route* servers/bgp servers/firewall servers/network_managers "
-    "servers/rented servers/strict_switch lab/edge lab/full_link"
+    "servers/private_ports servers/rented servers/strict_switch lab/edge lab/full_link"
 )
 _BALANCING = "sim/balancing/* metrics/* lab/balancing* lab/deploy servers/sites servers/reference_site"
 _MODULES = (

@@ -47,9 +47,9 @@ def firewall(
 ) -> None:
     """Show or open the ports that this node's firewall closes.
 
-    farmd knows firewalld, ufw and plain nftables. It opens the ports of services for everybody, the cluster's own ports
-    for this node's network, and a mirror's port for its other node. Each is opened only on the interface by which
-    its traffic comes. It closes nothing. Needs root, but no farmd.
+    farmd knows firewalld, ufw and plain nftables. It opens the ports of services for everybody, private ones for the
+    nodes and `allow_from`, the cluster's own ports for this node's network, and a mirror's port for its other node.
+    Each is opened only on the interface by which its traffic comes. It closes nothing. Needs root, but no farmd.
     """
     from farmd.config.farm import reader
     from farmd.config.farm.values import MEMBERSHIP_PORT
@@ -119,6 +119,8 @@ def offer_for_module(session: Session, config: Path, name: str, *, yes: bool) ->
     """
     from farmd.config.farm import reader
     from farmd.config.module.proxying import upstreams
+    from farmd.config.module.reach import ports_of
+    from farmd.host.firewall import needs
 
     try:
         farm = reader.load(config)
@@ -131,7 +133,16 @@ def offer_for_module(session: Session, config: Path, name: str, *, yes: bool) ->
         proxied_ports = [port for upstream in upstreams(module, farm.modules) for port in upstream.ports]
         if proxied_ports := proxied_ports or farm.ports_between_nodes(module):
             offer_to_open({node: _peer_port_examiner(session, node, proxied_ports, nodes) for node in nodes}, yes=yes)
-        rules = () if module.floating else module.rules  # Those of a floating VIP would open every port.
+        private = [port for port in ports_of(module) if port.is_private]
+        for port in private:
+            numbers = [f"{port.ports[0]}-{port.ports[-1]}/{port.protocol}"]
+            if sources := list(map(str, needs.private_sources(farm, module, port))):
+                offer_to_open(
+                    {node: _node_examiner(session, node, numbers, "", (), sources) for node in nodes}, yes=yes
+                )
+        closed = {(port.protocol, port.ports) for port in private}
+        rules = [rule for rule in module.rules if (rule.protocol, rule.ports) not in closed]
+        rules = [] if module.floating else rules  # Those of a floating VIP would open every port.
         ports = [f"{rule.ports[0]}-{rule.ports[-1]}/{rule.protocol}{'6' * (rule.vip.version == 6)}" for rule in rules]
         vips = [str(rule.vip) for rule in rules]
         offer_to_open({node: _node_examiner(session, node, ports, "", vips) for node in nodes if ports}, yes=yes)
@@ -160,11 +171,13 @@ def offer_for_mirror(session: Session, nodes: Sequence[str], port: int, *, yes: 
     offer_to_open({node: _node_examiner(session, node, [f"{port}/tcp"], peer) for node, peer in pairs}, yes=yes)
 
 
-def _node_examiner(session: Session, node: str, ports: Sequence[str], peer: str, vips: Sequence[str] = ()) -> Examine:
+def _node_examiner(
+    session: Session, node: str, ports: Sequence[str], peer: str, vips: Sequence[str] = (), sources: Sequence[str] = ()
+) -> Examine:
     """Return a function that checks `ports` in the firewall of `node` through farmd's API, and can open them.
 
-    `ports` are written like `80/tcp`. `peer` is the one node that needs them, or "" for everybody. `vips` are the
-    addresses at which clients use them.
+    `ports` are written like `80/tcp`. `peer` is the one node that needs them, or "" for the networks `sources`, or else
+    for everybody. `vips` are the addresses at which clients use them.
     """
 
     def examine(opens: bool) -> FirewallData:
@@ -172,7 +185,7 @@ def _node_examiner(session: Session, node: str, ports: Sequence[str], peer: str,
         # Nodes of a hand-made cluster take no commands from the network.
         is_here = session.client().status().node == node
         client = replace(session, node=None if is_here else node).client()
-        data: FirewallData = client.firewall(ports, peer=peer, opens=opens, vips=vips).data
+        data: FirewallData = client.firewall(ports, peer=peer, opens=opens, vips=vips, sources=sources).data
         return data
 
     return examine

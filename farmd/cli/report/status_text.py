@@ -17,6 +17,7 @@ from farmd.diagnosis.applications import timers_of
 from farmd.findings.applications import application_facts, timer_summary
 from farmd.findings.trials import backup_summary, drill_summary, failure_of
 from farmd.model.cluster.nodes import SILENT, MemberState, Role
+from farmd.model.reach import clients_text
 from farmd.operations.module_condition import fault_of
 from farmd.traffic.rates import count_text, percent_text, time_text
 
@@ -60,10 +61,13 @@ class StatusText:
                 self._uploads_table(),
                 self._shares_table(),
                 self._rules_table(),
+                self._reach_table(),
                 self._node_details(),
             ]
         if is_member:
-            blocks.append("\n".join([*self._share_notes(), *self._drill_lines(), *self._last_story_line()]))
+            blocks.append(
+                "\n".join([*self._reach_lines(), *self._share_notes(), *self._drill_lines(), *self._last_story_line()])
+            )
         return "\n\n".join(filter(None, blocks))
 
     @property
@@ -273,6 +277,22 @@ class StatusText:
             if self._is_wanted(rule["group"])
         ]
         return self._table(("RULE", "VIP", "PORT", "AFFINITY", "GROUP"), rows)
+
+    def _reach_table(self) -> str:
+        """Return the table that says who may connect to each module's ports."""
+        entries = [reach for reach in self.answer.data.get("reach", ()) if self._is_wanted(reach["module"])]
+        rows = [(reach["module"], some_of(reach["ports"]), clients_text(reach)) for reach in entries]
+        return self._table(("MODULE", "PORTS", "OPEN TO"), rows)
+
+    def _reach_lines(self) -> Iterator[str]:
+        """Yield who may connect to the mirror modules, and to all that name clients, unless the table is shown."""
+        status = self.answer.data
+        by_clients: dict[str, list[str]] = {}
+        for reach in () if self._is_detailed else status.get("reach", ()):
+            if reach["module"] in status.get("pairs", ()) or reach["allow_from"]:
+                by_clients.setdefault(clients_text(reach), []).append(f"{reach['module']} {some_of(reach['ports'])}")
+        for clients, ports in by_clients.items():
+            yield f"open to {clients}: {some_of(ports)}"
 
     def _node_details(self) -> str:
         """Return the lines about view, lease and filter of the named node, or else of the answering node.

@@ -38,6 +38,9 @@ def extended(text: str, plan: str, file: Path) -> str:
         edits.append(Set(("proxy", "lines"), new.proxy.lines))  # The redirect to a new HTTPS port.
     if old.proxy and new.proxy and new.proxy.module and not old.proxy.module:
         edits.append(Set(("proxy", "to"), planned["proxy"]["to"]))
+    if new.allow_from is not None:
+        allowed = tuple(dict.fromkeys((*(old.allow_from or ()), *new.allow_from)))
+        edits += [Set(("allow_from",), list(allowed))] if allowed != old.allow_from else []
     handshakes = {check.target for check in new.checks if check.speaks == TLS}
     for i, table in enumerate(values_of(text).get("check", ())):
         if table.get("tcp") in handshakes and "speaks" not in table:

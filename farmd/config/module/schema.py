@@ -94,6 +94,7 @@ MAX_SERVICES = 32
 MAX_ROUTES = 256
 MAX_PROXY_LIST = 1000
 MAX_HOSTS = 100
+MAX_ALLOWED = 1000
 MAX_STATIC = 16
 _ACTIONS = ("restart", "stopstart", "swap", "stop", "wait", "none")
 _AGENT_ACTIONS = tuple(action for action in _ACTIONS if action != "wait")
@@ -553,6 +554,10 @@ class ModuleFile(Table):
     may."""
     failback_delay: Annotated[Duration, Key(modes=_LIGHT)] = 0.0
     """Mode `light`: how long a node's priority must have been higher before the node takes the module."""
+    allow_from: Annotated[list[NetworkText] | None, Field(max_length=MAX_ALLOWED)] = None
+    """The module's ports [take only the nodes](../how-to/firewall.md#private-ports), and these addresses or networks,
+    such as `["192.0.2.0/24"]`. With `[]` they take only the nodes. It does not choose among the visitors who come
+    through a proxy. Default: everybody, but only the nodes at the inner ports of applications."""
     client_limits: LimitsTable | None = None
     """[What one client may use](../how-to/block-clients.md#limit-every-client) on each node, over all TCP ports of the
     module. A client is an IPv4 address or an IPv6 /64."""

@@ -6,10 +6,11 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Annotated, Any
 
-from pydantic import Field
+from pydantic import Field, WrapValidator
 
-from farmd.config.farm.schema import FilePath, Name, OneAddress, Table, choice
-from farmd.config.module.schema import BackupTable
+from farmd.config.farm.schema import FilePath, Name, NetworkText, OneAddress, Table, choice
+from farmd.config.module.reach import EVERYBODY, NODES
+from farmd.config.module.schema import MAX_ALLOWED, BackupTable
 from farmd.config.module.value_types import DataName, UploadsPath
 from farmd.config.module.values import MODULE_ACKS
 from farmd.config.schema_errors import read_shape
@@ -18,6 +19,9 @@ from farmd.model.module_options import ReadyOptions
 from farmd.model.network.rules import Affinity
 
 TEMPLATE_FILE = "template.toml"
+AllowedClient = Annotated[
+    NetworkText, WrapValidator(lambda word, check: word if word in (NODES, EVERYBODY) else check(word))
+]
 
 
 class TemplateFile(Table):
@@ -31,6 +35,7 @@ class TemplateFile(Table):
     directories: list[FilePath] = Field(default=[])
     image: str = ""
     to: str = ""
+    allow_from: Annotated[list[AllowedClient], Field(max_length=MAX_ALLOWED)] | None = None
     access_log: list[FilePath] = Field(default=[])
     uploads: list[UploadsPath] = Field(default=[])
     disposable: list[DataName] = Field(default=[])
@@ -44,7 +49,11 @@ class TemplateFile(Table):
         """These settings as the options with which the first of `nodes` generates the module from its template."""
         standby = self.nodes[1] if self.nodes else ""
         ports = tuple(map(str, self.ports))
-        return ReadyOptions(str(self.vip), self.service, ports, standby, tuple(self.directories), self.image, self.to)
+        allowed = () if self.allow_from is None else tuple(self.allow_from or [NODES])
+        directories = tuple(self.directories)
+        return ReadyOptions(
+            str(self.vip), self.service, ports, standby, directories, self.image, self.to, allow_from=allowed
+        )
 
 
 class BackupFile(Table):

@@ -69,6 +69,9 @@ def validation_errors(file: ModuleFile) -> Iterator[ValidationError]:
         yield ValidationError(("compose",), "a stack is neither an application nor a proxy", "Make two modules.")
     if file.libvirt and (file.compose or file.vip):
         yield ValidationError(("libvirt",), "a guest has neither containers nor a VIP of farmd's", "Make two modules.")
+    if file.allow_from is not None and (file.floating or file.libvirt):
+        cause = "farmd does not know the ports of a floating VIP or of a guest"
+        yield ValidationError(("allow_from",), cause, "Remove it, and choose the clients in a firewall.")
     for i, name in enumerate(file.uploads):
         if not (name.startswith("/") or file.application or file.compose):
             step = f'Write the whole path, such as "/srv/{name}".'

@@ -28,6 +28,8 @@ TLS = "tls"
 """The value of a `tcp` check's `speaks` that asks for a TLS handshake."""
 MIRROR_PORT = 7800
 """TCP port of a module's mirror unless the file says otherwise; each mirror on a server has its own."""
+INNER_PORTS = range(20000, 21000)
+"""The ports among which farmd chooses for applications and stacks. They are below the kernel's ephemeral ports."""
 MODULE_ACKS = ("strict", "barrier")
 """A module cannot be `async`: it takes over by itself, which must lose no commit."""
 DEFAULT_PRIORITY, MAX_PRIORITY = 100, 254
@@ -456,6 +458,8 @@ class ModuleConfig:
     disposable: tuple[str, ...] = ()
     replicated: tuple[str, ...] = ()
     """Both name a database by its port, and a stack's data as `farmd.compose.review` does."""
+    allow_from: tuple[str, ...] | None = None
+    """The networks that reach its ports beside the nodes; None if the key is missing. See `reach`."""
     client_limits: ConnectionLimits | None = None
     proxy: ProxySettings | None = None
     site: SiteSettings | None = None

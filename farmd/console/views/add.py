@@ -17,7 +17,7 @@ from farmd.model.mirror.forecast import GONE_MS, MOVED_MS
 
 _KINDS = {"farm": ("serves", "serves", "serves"), "mirror": ("serves", "ready", ""), "light": ("serves", "", "")}
 """For each mode of a module, the states of three nodes that illustrate it."""
-_OPTION = re.compile(r"--(service|port|with|directory|to\b)( (UNIT|NODE|PATH|\d+/tcp))?")
+_OPTION = re.compile(r"--(service|port|with|directory|allow-from|to\b)( (UNIT|NODE|PATH|NETWORK|\d+/tcp))?")
 
 
 def unmanaged_services(catalogues: Mapping[str, CatalogueData]) -> list[dict[str, str]]:

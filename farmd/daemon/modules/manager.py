@@ -111,9 +111,11 @@ class ModuleManager(Controller):
         filter_: Filter | None,
         keys: Path,
         proxies: NodeProxies,
+        refuse_start: Callable[[str], None] = lambda _: None,
     ) -> None:
-        """Create the supervisors of this node's modules. `keys` is the folder with the keys of the
-        cluster's mirrors.
+        """Create the supervisors of this node's modules. `keys` is the folder with the keys of the cluster's mirrors.
+
+        `refuse_start` gets a module's name before each start of its application, and may raise FarmError.
         """
         super().__init__()
         self._daemon, self._decisions = daemon, DecisionLog(daemon.events)
@@ -152,6 +154,7 @@ class ModuleManager(Controller):
                     socket=config.api_socket,
                     node=config.me.name,
                     commands=commands,
+                    refuse_start=partial(refuse_start, module.name),
                 ),
                 partial(self._make_placement, eligibility, weights, filter_, keys),
             )

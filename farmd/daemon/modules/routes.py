@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Mapping
+from dataclasses import replace
 from functools import partial
 from ipaddress import ip_address
 from typing import Any
@@ -14,6 +15,7 @@ from starlette.requests import Request
 
 from farmd.base.terminal import printable_line
 from farmd.config.farm.values import FarmConfig
+from farmd.config.module.reach import refuse_unfit_clients
 from farmd.daemon.modules import plan as module_plan
 from farmd.daemon.modules.footprint import InstallationData, installation
 from farmd.daemon.modules.journal import module_journal
@@ -51,6 +53,7 @@ from farmd.model.runtime.resources import ResourceState
 from farmd.modules import catalogue
 from farmd.modules.backup_record import BackupRecord
 from farmd.modules.check_now import check_now
+from farmd.modules.widening import with_reach
 
 ADMIN, CONTROL = AccessRole.ADMIN, AccessRole.CONTROL
 _LONGEST_CHECKS_MS = 600_000
@@ -109,6 +112,7 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
         to: str = "",
         to_is_new: bool = False,
         hosts: str = "",
+        allow_from: str = "",
     ) -> PlanData:
         """Return what adding a module from a template would write. For an empty field, use what this node has."""
         try:
@@ -118,9 +122,12 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
         wanted = ReadyOptions(
             vip, service, _parse_ports(ports), with_, _lines(directories), image, to, hosts=_lines(hosts)
         )
+        allowed = tuple(allow_from.replace(",", " ").split())
+        wanted = replace(wanted, allow_from=allowed, is_vip_outside=ip_address(vip) in config.outside_vips)
+        refuse_unfit_clients(wanted)
         failing = [name for name, supervisor in host.supervisors.items() if not supervisor.serving]
         failing += [to.partition(":")[0]] if to_is_new else []
-        return await module_plan.plan(module, wanted, config, nodes, failing)
+        return with_reach(await module_plan.plan(module, wanted, config, nodes, failing), wanted)
 
     async def plan_change(
         module: str,

@@ -6,15 +6,13 @@ from __future__ import annotations
 import asyncio
 import json
 import sys
-from contextlib import suppress
+from collections.abc import Callable
 from typing import cast
 
-from farmd.base import programs
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.net.codec import to_json
 from farmd.compose import node_files, review
 from farmd.compose.engine import PROJECT_LABEL, ContainerEngine, name_of
-from farmd.compose.guard import guard_rules
 from farmd.compose.images import lacking_images
 from farmd.compose.runner import stray_containers
 from farmd.config import stacks
@@ -31,7 +29,6 @@ from farmd.model.containers import ContainerNeeds, LackingData
 
 _AGAIN_S, _OPEN_S = 15.0, 3.0
 _STOP_S = 3700.0
-_NFT_S = 10.0
 
 
 class ComposeStacks(Controller):
@@ -39,8 +36,10 @@ class ComposeStacks(Controller):
 
     name = "stacks"
 
-    def __init__(self, config: FarmConfig, emit: EmitEvent) -> None:
+    def __init__(self, config: FarmConfig, emit: EmitEvent, refuse_start: Callable[[str], None]) -> None:
+        """`refuse_start` raises FarmError if the private ports of the named module are not guarded."""
         super().__init__(emit)
+        self._refuse_start = refuse_start
         self.routes = (ApiRoute("/v1/container-needs", "ContainerNeeds", _lacking, "POST", is_command=False),)
         self._config = config
         self._me = config.me.name
@@ -55,8 +54,8 @@ class ComposeStacks(Controller):
         for module in self._modules:
             try:
                 await asyncio.to_thread(self._set_up, module)
-            except OSError as error:
-                cause = reason_and_file(error)
+            except (OSError, FarmError) as error:
+                cause = error.cause if isinstance(error, FarmError) else reason_and_file(error)
                 found.append(findings.STACK_NOT_SET_UP(module=module.name, node=self._me, cause=cause))
         for module in self._modules:
             found += await self._examine(module)
@@ -70,10 +69,9 @@ class ComposeStacks(Controller):
         return StepResult(found, again_s=again_s)
 
     def _set_up(self, module: ModuleConfig) -> None:
-        """Guard the private ports of `module`, and then write the settings for its unit. Raises OSError."""
+        """Write the settings for the unit of `module` if its private ports are guarded. Raises OSError, FarmError."""
         assert module.compose is not None
-        if module.compose.private_ports:
-            self._write_guard()  # Each time: a reload of the firewall removes it.
+        self._refuse_start(module.name)
         hosts: dict[str, str] = {}
         for other in self._config.modules:
             if other.compose and other.compose.project == module.compose.project and other.vips:
@@ -84,15 +82,6 @@ class ComposeStacks(Controller):
         if node_files.load_settings(module.name) != settings:
             stacks.settings_file(module.name).parent.mkdir(exist_ok=True)
             node_files.save(settings, stacks.settings_file(module.name))
-
-    def _write_guard(self) -> None:
-        """Replace the rules for the private ports of all stacks on this node. Raises OSError."""
-        endpoints = []
-        for module in self._modules:
-            assert module.compose is not None
-            endpoints += [(vip, port) for vip in module.vips for port in module.compose.private_ports]
-        nodes = [address for node in self._config.nodes for address in node.addresses]
-        programs.run(["nft", "--file", "-"], _NFT_S, stdin=guard_rules(endpoints, nodes).encode()).checked()
 
     async def _examine(self, module: ModuleConfig) -> list[Finding]:
         """Return what would keep `module` from starting here, and remove containers that have outlived its unit."""
@@ -127,8 +116,6 @@ class ComposeStacks(Controller):
             end = await systemd.run_unconfined(argv, f"farmd removes the stack {name}")
         except FarmError as error:
             return error.cause
-        with suppress(OSError):  # The node may have no nft, and then it has no rules.
-            await asyncio.to_thread(self._write_guard)
         return end.failure
 
 

@@ -14,7 +14,7 @@ from starlette.requests import Request
 from farmd.base.errors import FarmError, reason
 from farmd.base.phrases import listed
 from farmd.blocking.command import BlockBody, carry_out
-from farmd.blocking.replica import BlockReplica, ChangesPage
+from farmd.blocking.replica import BlockReplica, ChangesPage, addresses_in
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.daemon.network.client_sockets import ClientSockets
 from farmd.daemon.runtime.controller import Controller, StepResult
@@ -65,6 +65,8 @@ class ClientBlocks(Controller):
             ApiRoute("/v1/blocks/news", "Operation", self._take_news, "POST", is_command=False),
         )
         self.replica = BlockReplica(config)
+        self.on_addresses: Callable[[str, Collection[str]], None] = lambda *_: None
+        """Gets a peer's name and its addresses on the clients' networks, after each exchange with that peer."""
         self._config = config
         self._hash_key = hash_key
         self._nodes = nodes
@@ -136,6 +138,7 @@ class ClientBlocks(Controller):
             page = (await self._nodes.call(peer, "GET", f"/v1/blocks/changes?after={serial}", within_s=_PEER_S)).data
             await asyncio.to_thread(self.replica.merge, peer, page)
             if not page["has_more"]:
+                self.on_addresses(peer, addresses_in(page))
                 return
 
     async def _try_fetch(self, peer: str) -> None:

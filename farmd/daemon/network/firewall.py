@@ -19,8 +19,8 @@ import errno
 import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
-from ipaddress import ip_address
+from dataclasses import dataclass, field
+from ipaddress import ip_address, ip_network
 from itertools import zip_longest
 from typing import Any
 
@@ -38,6 +38,7 @@ from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.api import NOT_A_PORT_RANGE
 from farmd.findings.catalogue.host import MIRROR_PORT_CLOSED, PORT_CLOSED, PORT_REJECTS, PORT_UNTESTED
+from farmd.findings.catalogue.usage import BAD_NETWORK
 from farmd.findings.finding import Finding
 from farmd.host.firewall import control, needs
 from farmd.host.firewall.openings import Opening, port_range
@@ -45,6 +46,7 @@ from farmd.host.net.listeners import Listener
 from farmd.model.answers import ProblemData, ServiceData
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.network.networks import is_network
 from farmd.model.network.rules import Protocol
 
 _AGAIN_S = 5.0
@@ -58,11 +60,12 @@ _SILENT = (errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EACCES, errno.ETIMEDOUT)
 
 @dataclass(frozen=True, slots=True)
 class FirewallBody:
-    """Ports such as `80/tcp`, which clients or `peer` must reach. `open` opens those that are closed."""
+    """Ports such as `80/tcp`, which clients, `peer` or `sources` must reach. `open` opens those that are closed."""
 
     ports: list[str]
     peer: str = ""
     open: bool = False
+    sources: list[str] = field(default_factory=list)
 
 
 class _ClosedPort(ServiceData):
@@ -139,7 +142,7 @@ class FirewallMonitor(Controller):
     async def _examine_firewall(self, request: Request, body: FirewallBody) -> Mapping[str, Any]:
         """Return which of the ports this node's firewall closes to clients, or to `peer`. With `open`, open those."""
         vips = request.query_params.get("vips", "").split(",")
-        openings = await asyncio.to_thread(_openings, self._config, body.ports, body.peer, vips)
+        openings = await asyncio.to_thread(_openings, self._config, body.ports, body.peer, vips, body.sources)
         data = await control.ask(openings, opens=body.open)
         if data["opened"]:
             text = f"{request.state.caller.name} opened in {data['firewall']}: {', '.join(data['closed'])}"
@@ -298,11 +301,16 @@ def _finding(closed_port: _ClosedPort) -> Finding:
     )
 
 
-def _openings(config: FarmConfig, ports: Sequence[object], peer: str, vips: Sequence[str]) -> list[Opening]:
+def _openings(
+    config: FarmConfig, ports: Sequence[object], peer: str, vips: Sequence[str], sources: Sequence[str] = ()
+) -> list[Opening]:
     """Return the firewall openings for a request's `ports`, such as `80/tcp` or `8000-8010/udp6`. Raises BadRequest.
 
-    They are for the node `peer` if that is given, and otherwise for clients of `vips`, one VIP for each port.
+    They are for the node `peer` or the networks `sources` if given, else for clients of `vips`, one for each port.
     """
+    for source in (source for source in sources if not is_network(source)):
+        raise BAD_NETWORK.error(text=repr(source))
+    networks = [ip_network(source, strict=False) for source in sources]
     openings = []
     for text, vip in zip_longest(ports, vips[: len(ports)]):
         match = _PORTS.fullmatch(str(text))
@@ -315,6 +323,8 @@ def _openings(config: FarmConfig, ports: Sequence[object], peer: str, vips: Sequ
             raise NOT_A_PORT_RANGE.error(port=f"{text!r} at {vip!r}") from error
         if peer:
             openings += needs.for_peer(config, peer, numbers[0])
+        elif networks:
+            openings += needs.for_sources(config, match[2], numbers, networks)
         else:
             openings += needs.for_clients(config, match[2], numbers, version, address)
     return openings

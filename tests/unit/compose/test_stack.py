@@ -2,14 +2,12 @@
 """From a Compose configuration to the mirror's places, the module, the override file and the refusals."""
 
 from dataclasses import replace
-from ipaddress import ip_address
 from pathlib import Path
 
 import pytest
 
 from farmd.compose import node_files, review, translation
 from farmd.compose.engine import split_image_name
-from farmd.compose.guard import guard_rules
 from farmd.compose.node_files import StackSettings
 from farmd.compose.override import config_text, override_text
 from farmd.compose.stack import StackImage
@@ -192,9 +190,3 @@ def test_names_of_two_stacks_do_not_nest_and_fit_the_kernel():
 )
 def test_an_images_name_is_split(name, parts):
     assert split_image_name(name) == parts
-
-
-def test_the_guard_lets_nodes_in_before_it_drops():
-    lines = guard_rules([(ip_address(VIP), 5432)], [ip_address("192.0.2.11")]).splitlines()
-    assert lines.index("ip saddr 192.0.2.11 accept") < lines.index(f"ip daddr {VIP} tcp dport 5432 drop")
-    assert "chain" not in guard_rules([], [])
