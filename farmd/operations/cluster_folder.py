@@ -33,6 +33,7 @@ from farmd.config.module.extend import (
     with_uploads,
 )
 from farmd.config.module.folder import MODULES, check_name, load_any, load_modules
+from farmd.config.module.reach import with_allow_from
 from farmd.config.module.reader import MODULE_FILE
 from farmd.config.module.review import review
 from farmd.config.module.source import PACKAGE_SUFFIX, name_of, stage
@@ -216,15 +217,16 @@ def _write_planned(
     """Have `plan` make a module from `template` and `options`, write it into `target`, and return the plan's notes.
 
     `source` is the template's folder. An `existing` module only gets the settings that it lacks, and an existing mirror
-    module only its `ack`, `disposable` and `[backup]`. No notes are returned for a mirror, or if nothing changes.
-    Raises FarmError if `template` contradicts `existing`.
+    module only its `allow_from`, `ack`, `disposable` and `[backup]`. No notes are returned for a mirror, or if nothing
+    changes. Raises FarmError if `template` contradicts `existing`.
     """
     if existing is not None and (key := _differing_key(template, existing)):
         raise cluster_folder.TEMPLATE_DIFFERS.error(file=source / TEMPLATE_FILE, module=existing.name, key=key)
     data_settings = source.name, template.ack, written_backup(source / TEMPLATE_FILE)
     if existing is not None and existing.pair:  # A plan assumes a new mirror.
-        if template.ack or template.backup or template.disposable:
+        if template.ack or template.backup or template.disposable or options.allow_from:
             text = with_declared_data(read_text(target / MODULE_FILE), template.disposable, ())
+            text = with_allow_from(text, options.allow_from)
             (target / MODULE_FILE).write_text(with_data_settings(text, *data_settings))
         return []
     planned = plan(template.nodes[0] if template.nodes else None, template.template or source.name, options)
@@ -234,6 +236,7 @@ def _write_planned(
         text = extended(before, with_affinity(text, affinity_of(load_any(target))), target / MODULE_FILE)
     text = with_affinity(with_access_logs(text, template.access_log), template.affinity)
     text = with_declared_data(with_uploads(text, template.uploads), template.disposable, template.replicated)
+    text = with_allow_from(text, options.allow_from)
     target.mkdir(exist_ok=True)
     (target / MODULE_FILE).write_text(text := with_data_settings(text, *data_settings))
     return [] if text == before or template.nodes else planned["notes"]

@@ -53,6 +53,7 @@ def test_the_new_version_has_all_rows_and_fails_over(make_servers: MakeServers, 
     on_each(NODES, lambda node: install(lab, node, package))
     database.form_farm(lab, package)
     must(lab, "node1", "sh", "-ec", f"{database.LISTEN} systemctl restart postgresql@15-main")
+    must(lab, "node1", "pg_conftool", "15", "main", "set", "listen_addresses", "*")  # conf.d is not carried over.
     add_module(lab, "postgresql", "postgresql", "--service postgresql@15-main")
     sql(lab, "CREATE TABLE t (client int, n int); CREATE TABLE old AS SELECT generate_series(1, 100)")
     open_redis(lab, "valkey")

@@ -119,6 +119,15 @@ ReplicatedOption = Annotated[
         help="Template on all nodes: a database or a stack's data that the nodes keep equal without farmd; repeatable",
     ),
 ]
+AllowFromOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--allow-from",
+        metavar="NETWORK",
+        help="Template: an address or network that reaches its ports beside the nodes, or `nodes`, or `everybody`  "
+        "[default: those who reach them now]; repeatable",
+    ),
+]
 ToOption = Annotated[str, typer.Option("--to", metavar="MODULE:PORT", help="Template proxy: the application behind it")]
 ImageOption = Annotated[
     str, typer.Option("--image", metavar="SIZE", help="Template with data: keep the data in an image, e.g. 20G")
@@ -256,6 +265,7 @@ def add(
     uploads: UploadsOption = None,
     disposable: DisposableOption = None,
     replicated: ReplicatedOption = None,
+    allow_from: AllowFromOption = None,
 ) -> None:
     """Add a module to all nodes, and start it. A database runs on one node at a time.
 
@@ -288,7 +298,7 @@ def add(
     request = replace(request, ack=ack, backup=load_backup_file(backup) if backup else {})
     request = replace(request, uploads=_checked_uploads(uploads or []))
     request = replace(request, disposable=tuple(disposable or ()), replicated=tuple(replicated or ()))
-    request = replace(request, wanted=replace(wanted, hosts=tuple(host or ())))
+    request = replace(request, wanted=replace(wanted, hosts=tuple(host or ()), allow_from=tuple(allow_from or ())))
     if folder is not None and str(source) == _VM:
         from farmd.libvirt.virsh import Domain
         from farmd.operations.libvirt_guests import add_guest

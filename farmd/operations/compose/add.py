@@ -22,6 +22,7 @@ from farmd.config import stacks
 from farmd.config.app.value_types import is_app_name
 from farmd.config.module.declared_data import with_declared_data
 from farmd.config.module.extend import with_affinity, with_data_settings, with_uploads
+from farmd.config.module.reach import refuse_unfit_clients, with_allow_from
 from farmd.findings.catalogue import stacks as findings
 from farmd.findings.catalogue.upload_folders import UPLOADS_NOT_MOUNTED
 from farmd.findings.catalogue.usage import VIP_AMBIGUOUS, VIP_MISSING
@@ -50,6 +51,7 @@ def add_stack(
     """
     wanted = new.wanted
     _refuse_unfit_options(new)
+    refuse_unfit_clients(wanted)
     vip = _vip(cluster, wanted.vip)
     with release.reading_folder(folder):
         project = PlainProject(reading.engine_for(folder), folder)
@@ -75,6 +77,7 @@ def add_stack(
     ports = translation.served_ports(stack, text) | (set() if site else set(map(_parse_port, wanted.ports)))
     text = with_affinity(translation.with_rules(text, (), ports), new.affinity)
     text = with_declared_data(with_uploads(text, new.uploads), new.disposable, new.replicated)
+    text = with_allow_from(text, wanted.allow_from)
     changes = {name: with_data_settings(text, name, new.ack, new.backup)}
     changes |= proxy_change(cluster, name, texts, vip) if site else {}
     patient_client(cluster).compare_configuration(module_tomls=changes, ask_all=True)
