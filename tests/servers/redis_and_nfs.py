@@ -26,7 +26,7 @@ timeout 3 nfs-cp next "{EXPORT}/n-$n?version=4" >&2 && printf '%x %x\\n' $n $fou
 
 def open_redis(lab: Lab, name: str = "redis") -> None:
     with lab.server("node1").path(f"/etc/{name}/{name}.conf").open("a") as file:
-        file.write(recipe("how-to/redis.md", "requirepass"))
+        file.write("bind * -::*\n" + recipe("how-to/redis.md", "requirepass"))
     must(lab, "node1", "systemctl", "restart", f"{name}-server")
 
 
