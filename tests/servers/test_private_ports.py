@@ -16,6 +16,7 @@ from tests.servers import database
 from tests.servers.applications import sh
 from tests.servers.bytecode import install
 from tests.servers.database import PAIR, add_module, must, wait_state
+from tests.servers.redis_and_nfs import REDIS
 
 pytestmark = pytest.mark.lab
 
@@ -134,3 +135,33 @@ def test_only_the_nodes_get_in_until_a_client_is_named(make_servers, package):
     sh(lab, "node2", f'EDITOR="{editor}" farmctl module edit db')
     Farm(lab).wait("the client is answered", lambda: database.sql(lab, "SELECT 1") == "1\n", seconds=120)
     assert not connects(lab, "client1", VIP, 6379)
+
+
+def test_firewalls_are_opened_for_the_nodes_and_the_named_client_only(make_servers, package):
+    lab = make_servers(len(NODES), clients=2, packages=PACKAGES)
+    database.form_farm(lab, package)
+    rules = "ct state established,related accept; iif lo accept; meta l4proto { icmp, ipv6-icmp } accept;"
+    for node in NODES:
+        must(lab, node, "systemctl", "disable", "--now", "postgresql", *([] if node in PAIR else ["redis-server"]))
+        sh(lab, node, f"sed -i 's/hook input priority filter;/& policy drop; {rules}/' /etc/nftables.conf")
+        sh(lab, node, "systemctl enable --now nftables; farmctl node firewall --open")
+    wait_healthy(lab)
+    sh(lab, "node1", "echo 'requirepass SECRET' >>/etc/redis/redis.conf; systemctl restart redis-server")
+    client = own_addresses(lab, "client1")[0]
+    ping = f"{REDIS} ping".split()
+
+    add_module(lab, "redis", "redis", f"--allow-from {client}")
+
+    allowed = {str(own_addresses(lab, host)[0]) for host in (*NODES, "client1")}
+    for node in PAIR:
+        sources = re.findall(
+            r"saddr (\S+) tcp dport 6379", lab.server(node).path("/etc/nftables-farmd.nft").read_text()
+        )
+        assert {source.removesuffix("/32") for source in sources} == allowed - {str(own_addresses(lab, node)[0])}
+        assert json.loads(sh(lab, node, "farmctl node firewall --json 2>/dev/null"))["data"]["closed"] == []
+    must(lab, "node1", "farmctl", "drill", "redis", "--standby")
+    must(lab, "node1", "farmctl", "switchover", "redis")
+    Farm(lab).wait("the client is answered", lambda: lab.exec("client1", ping).stdout == "PONG\n", seconds=120)
+    assert must(lab, "node3", *ping) == "PONG\n"
+    assert not connects(lab, "client2", VIP, 6379)
+    wait_healthy(lab)

@@ -307,3 +307,12 @@ print(files == now.files, files.modules["site/bin/start_both"].is_program)
     )
 
     assert done.stdout == "True True\n", done.stderr
+
+
+def test_a_template_changes_the_clients_of_an_existing_database_only_if_it_names_some(farmd):
+    write(farmd.farm_toml.parent, {"modules/db/module.toml": "allow_from = []\n" + mirror("db", 5432)})
+    template = 'template = "mirror"\nvip = "192.0.2.100"\nnodes = ["node1", "node2"]\n'
+    for key, allowed in (("", ()), ('["192.0.2.7"]', ("192.0.2.7",)), ('["everybody"]', None)):
+        text = template + (key and f"allow_from = {key}\n")
+        farmd.apply({"modules/site/module.toml": SITE, "modules/db/template.toml": text})
+        assert [module.allow_from for module in reader.load(farmd.farm_toml).modules if module.pair] == [allowed]
