@@ -13,13 +13,14 @@ from pathlib import Path
 
 from farmd.base.places import DEFAULT_STATE_DIR
 from farmd.config.app.values import APPS_FOLDER, release_folder
+from farmd.config.module.values import INNER_PORTS
 
 ROOT = APPS_FOLDER
 REMOVED = ROOT / ".removed"
 """Keeps the folders of removed applications."""
 UNITS = Path("/run/systemd/system")
-PORTS = range(20000, 21000)
-"""Each application gets an even one, and the next for its static files. They are below the kernel's ephemeral ports."""
+PORTS = INNER_PORTS
+"""Each application gets an even one, and the next for its static files."""
 UNIT_PREFIX = "farm-app-"
 
 
