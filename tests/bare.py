@@ -66,7 +66,8 @@ def run(root: Path, command: str) -> None:
     environment = {"PATH": PATH, "HOME": "/root", "LANG": "C.UTF-8"}
     environment |= {name: os.environ[name] for name in _PASSED_ON if name in os.environ}
     apart = ["unshare", "--mount", "--pid", "--fork", "--kill-child"]
-    subprocess.run([*apart, "sh", "-ec", _ENTER, "sh", root, command], env=environment, check=True)
+    if subprocess.run([*apart, "sh", "-ec", _ENTER, "sh", root, command], env=environment, check=False).returncode:
+        sys.exit(f"`{command}` has failed in {root}, which is kept.")
 
 
 def package_sizes_kib(root: Path) -> dict[str, int]:
