@@ -3,6 +3,7 @@
 
 systemd starts it as the application's user. It reads the command from the release's own `farm-app.toml`, so commands
 change and roll back with the files, node by node. The process `run`, followed by `--`, runs the arguments after that.
+The process `unlink` turns the links to the upload folders after `--` into plain folders again.
 """
 
 from __future__ import annotations
@@ -14,12 +15,15 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from farmd.apps import layout
-from farmd.apps.upload_links import link_uploads
+from farmd.apps.confinement import confine
+from farmd.apps.places import CONFINED_MARK
+from farmd.apps.upload_links import link_uploads, unlink_uploads
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.config.app.reader import load_app
-from farmd.config.app.values import WEB, AppConfig
+from farmd.config.app.values import PREPARE, WEB, AppConfig
 from farmd.config.upload_folders import application_uploads
 
+UNLINK = "unlink"
 _DEFAULTS = {
     "LANG": "C.UTF-8",
     "PYTHONUNBUFFERED": "1",  # Else the journal gets a line only when a buffer is full.
@@ -59,22 +63,32 @@ def write_health_file(app: AppConfig, path: Path) -> None:
     draft.replace(path)
 
 
-def main(words: Sequence[str]) -> str:
+def main(words: Sequence[str]) -> str | None:
     """Replace this process by the one that the arguments `words` name. Return the error's text if that fails."""
     name, port, process, *arguments = words
     try:
         if not os.geteuid():
             return "an application does not run as root"
         os.chdir(layout.folder(name))
+        if process == UNLINK:
+            for folder in arguments[1:]:
+                unlink_uploads(Path(folder), application_uploads(name) / folder)
+            return None
         app = load_app(Path())
         for folder in app.uploads:
             link_uploads(Path(folder), application_uploads(name) / folder)
         if process == WEB:
             write_health_file(app, layout.health_file(name))
         argv = arguments[1:] if process == "run" else argv_of(app, process)
+        environment = environment_of(app, int(port), os.environ)
+        if os.path.lexists(CONFINED_MARK):
+            # Python cannot write a __pycache__ beside each source.
+            environment.setdefault("PYTHONPYCACHEPREFIX", str(layout.home(name) / ".cache/pycache"))
+            if process != PREPARE:
+                confine(app, layout.folder(name))
         for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores these, and the command would inherit that.
             signal.signal(number, signal.SIG_DFL)
-        os.execvpe(argv[0], argv, environment_of(app, int(port), os.environ))
+        os.execvpe(argv[0], argv, environment)
     except FarmError as error:
         return f"error: {error}"
     except OSError as error:

@@ -5,6 +5,7 @@
 /srv/farm/NAME/release/   the shared path, and what `prepare` builds
 /srv/farm/NAME/home/      `$HOME`, which stays on its node
 /srv/farm/NAME/uploads/   the upload folders, to which the release has links
+/srv/farm/NAME/strays.json   root's record of the files that the application has written on this node only
 """
 
 from __future__ import annotations

@@ -7,6 +7,7 @@ import shlex
 import sys
 
 from farmd.apps import layout
+from farmd.host import landlock
 
 _SANDBOX = {
     "NoNewPrivileges": "yes",
@@ -28,7 +29,8 @@ _SANDBOX = {
     "RestrictSUIDSGID": "yes",
     "LockPersonality": "yes",
     "SystemCallArchitectures": "native",
-    "SystemCallFilter": "@system-service pkey_alloc pkey_free pkey_mprotect",  # V8 guards its code with those.
+    # V8 guards its code with protection keys, and the launcher confines itself with Landlock.
+    "SystemCallFilter": f"@system-service pkey_alloc pkey_free pkey_mprotect {landlock.SYSTEM_CALLS}",
     "SystemCallErrorNumber": "EPERM",
     "UMask": "0027",
 }

@@ -5,11 +5,12 @@ from __future__ import annotations
 
 import filecmp
 import os
+import shutil
 import time
 from contextlib import suppress
 from pathlib import Path
 
-from farmd.uploads.names import CONFLICT_MARK, find_database
+from farmd.uploads.names import CONFLICT_MARK, OWN_PATTERNS, find_database
 
 _MADE_S = 20.0
 
@@ -32,6 +33,18 @@ def link_uploads(link: Path, folder: Path) -> None:
     link.parent.mkdir(parents=True, exist_ok=True)
     with suppress(FileExistsError):  # Another process of the application was quicker.
         link.symlink_to(folder)
+
+
+def unlink_uploads(link: Path, folder: Path) -> None:
+    """Undo `link_uploads`: make `link` a plain folder, with hard links to all files of the upload `folder`."""
+    if not link.is_symlink():
+        return
+    copy = link.with_name(f".{link.name}.unlinked")
+    shutil.rmtree(copy, ignore_errors=True)
+    ignore = shutil.ignore_patterns(*(pattern.lstrip("/") for pattern in OWN_PATTERNS))
+    shutil.copytree(folder, copy, symlinks=True, ignore=ignore, copy_function=os.link)
+    link.unlink()
+    copy.rename(link)
 
 
 def _merge(source: Path, target: Path) -> None:

@@ -29,6 +29,18 @@ class ReleaseData(TypedDict):
     note: str
 
 
+class UnprotectedData(TypedDict):
+    """What an application has written, or has tried to write, where no other node has it. `~` is its home."""
+
+    application: str
+    files: list[str]
+    """The first files and folders outside its uploads and its disposable folders."""
+    databases: list[str]
+    uploaded_databases: list[str]
+    refused: list[str]
+    """Where it was not allowed to write. `:database` stands for a database of SQLite."""
+
+
 class SharedPathData(TypedDict):
     """A shared path on one node."""
 
@@ -52,6 +64,8 @@ class SharedPathData(TypedDict):
     is_certbots: bool
     release: NotRequired[ReleaseData]
     """More about `version`, if there is one."""
+    unprotected: NotRequired[UnprotectedData]
+    """Of an application, if it has any."""
 
 
 class SyncData(TypedDict):

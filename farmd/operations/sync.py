@@ -129,6 +129,10 @@ def _step_lines(step: SyncStep, *, is_whole: bool) -> Iterator[tuple[str, Any]]:
             yield f"{node}: runs {values['key']} as {values['user']}", "progress"
         case "output":
             yield f"{node}:   {values['line']}", "progress"
+        case "write-refused":
+            yield f"{node}: {values['cause']}. {values['next_step']}", "warning"
+        case "unprotected":
+            yield f"{node}: no other node has {listed(values['names'])}", "warning"
         case "restarting":
             yield f"{node}: restarts {listed(values['units'])}", "progress"
         case "old-code":

@@ -9,23 +9,24 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 
 from farmd.apps import layout, units
-from farmd.base.errors import ConfigError, FarmError, reason_and_file
+from farmd.apps.launch import UNLINK
+from farmd.apps.refused_writes import refused_places
+from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.durable import replace_file
 from farmd.base.terminal import printable
 from farmd.client import Client
-from farmd.config.app.reader import parse_app
 from farmd.config.app.values import APP_FILE, MIGRATE, PREPARE, WEB
 from farmd.config.shared_paths import RELEASE_TIMEOUT_S, SharedPath
-from farmd.config.text_file import MAX_BYTES, decode
 from farmd.findings.catalogue.releases import RELEASE_COMMAND_FAILED
 from farmd.findings.catalogue.sync import SYNC_FAILED
 from farmd.host import systemd
 from farmd.sync import services, trees
-from farmd.sync.manifest import Manifest
+from farmd.sync.application_data import add_strays, note_prepare
+from farmd.sync.application_refusals import is_confined, refusal_error, refused_since_prepare
 from farmd.sync.release_commands import run_shown
 from farmd.sync.services import LoadedService
 
@@ -33,21 +34,6 @@ _DAEMON_S = 30.0
 _FIRST_START_S = 30.0
 _POLL_S = 0.1
 _LAST_LINES = 40
-
-
-def app_text(release: Manifest) -> str:
-    """Return the text of the `farm-app.toml` in `release`; "" if it has none. Raises OSError and ConfigError."""
-    entry = release.entry(APP_FILE)
-    if entry is None or not 0 < entry.size <= MAX_BYTES:
-        return ""
-    return decode(b"".join(map(release.packs.get, release.blocks(entry))), layout.ROOT / APP_FILE)
-
-
-def has_migration(release: Manifest) -> bool:
-    """Return whether the `farm-app.toml` in `release` has a `migrate` command. Raises OSError."""
-    with suppress(ConfigError):
-        return bool(parse_app(app_text(release)).migrate)
-    return False
 
 
 def load_application(
@@ -67,18 +53,46 @@ def load_application(
             mark.unlink(missing_ok=True)
             return
         _await_daemon(shared, me)
-        for process in (PREPARE, MIGRATE) if migrates else (PREPARE,):
-            _run_once(shared, process, me, report)
+        try:
+            _run_once(shared, PREPARE, me, report)
+        finally:
+            note_prepare(layout.folder(name))
+        if migrates:
+            _run_once(shared, MIGRATE, me, report)
         # The ledger is about to say that this node owes no `prepare`, which must hold after a power cut.
         trees.flush_all(layout.folder(name))
         is_first = not mark.exists()
         replace_file(mark, b"")
     except OSError as error:
         raise SYNC_FAILED.error(path=shared.path, me=me, cause=reason_and_file(error)) from error
-    if not is_first:
-        _restart_processes(name, me, daemon, report)
-    elif is_tentative:
-        asyncio.run(_await_first_start(name, me))
+    try:
+        if not is_first:
+            _restart_processes(name, me, daemon, report)
+        elif is_tentative:
+            asyncio.run(_await_first_start(name, me))
+    except FarmError as error:
+        if is_confined(name) and (refused := refused_since_prepare(name)):
+            raise refusal_error(name, refused) from error
+        raise
+
+
+def report_refused_writes(name: str, report: Callable[..., None]) -> None:
+    """Report the writes that the live release of the application `name` was refused on this node, if it logs any."""
+    if is_confined(name):
+        _report_refusal(name, refused_since_prepare(name), report)
+
+
+def unlink_uploads(shared: SharedPath, folders: Sequence[str], me: str) -> None:
+    """Turn the links `folders`, which a failed release has made, into plain folders again. Raises FarmError."""
+    _run_once(shared, UNLINK, me, lambda *_, **__: None, ["--", *folders])
+    with suppress(OSError):
+        add_strays(layout.folder(shared.application), folders)
+
+
+def _report_refusal(name: str, refused: Collection[str], report: Callable[..., None]) -> None:
+    if refused:
+        error = refusal_error(name, refused)
+        report("write-refused", cause=error.cause, next_step=error.next_step)
 
 
 def _await_daemon(shared: SharedPath, me: str) -> None:
@@ -92,8 +106,10 @@ def _await_daemon(shared: SharedPath, me: str) -> None:
             time.sleep(_POLL_S)
 
 
-def _run_once(shared: SharedPath, process: str, me: str, report: Callable[..., None]) -> None:
-    """Run `prepare` or `migrate` of the application of `shared` in a confined unit. Raises FarmError if it fails."""
+def _run_once(
+    shared: SharedPath, process: str, me: str, report: Callable[..., None], arguments: Sequence[str] = ()
+) -> None:
+    """Run a `process` such as `migrate` of the application of `shared` in a unit. Raises FarmError if it fails."""
     name = shared.application
     timeout_s = shared.releases[0].timeout_s if shared.releases else RELEASE_TIMEOUT_S
     unit = layout.command_unit(name)
@@ -103,12 +119,22 @@ def _run_once(shared: SharedPath, process: str, me: str, report: Callable[..., N
     argv = ["systemd-run", "--quiet", "--collect", "--wait", "--pipe", f"--unit={unit}"]
     argv += [f"--description=farmd: {process} of the application {name}"]
     argv += [f"--property={key}={value}" for key, value in settings]
-    argv += ["--", *units.launcher_argv(name, 0, process)]
+    argv += ["--", *units.launcher_argv(name, 0, process), *arguments]
     report("command", key=process, user=layout.user(name))
-    if cause := run_shown(argv, timeout_s, lambda line: report("output", line=line)):
+    refused: set[str] = set()
+
+    def show(line: str) -> None:
+        report("output", line=line)
+        if process == MIGRATE and is_confined(name):
+            refused.update(refused_places([line], layout.folder(name)))
+
+    if cause := run_shown(argv, timeout_s, show):
         with suppress(FarmError):
             asyncio.run(systemd.stop(unit, timeout_s))
+        if refused:
+            raise refusal_error(name, refused)
         raise RELEASE_COMMAND_FAILED.error(key=process, path=name, me=me, cause=cause)
+    _report_refusal(name, refused, report)
 
 
 def _restart_processes(name: str, me: str, daemon: Client, report: Callable[..., None]) -> None:

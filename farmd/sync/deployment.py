@@ -22,8 +22,9 @@ from farmd.findings.catalogue.sync import (
     NOT_SHARED,
     SYNC_PATH_UNFIT,
 )
-from farmd.sync import application, trees
+from farmd.sync import trees
 from farmd.sync.agent_calls import SyncRequest
+from farmd.sync.application_data import app_of, app_text, with_confined_mark
 from farmd.sync.changes import Changes, readable
 from farmd.sync.coordinator import LOCK_S, CommitCoordinator, NodeStep
 from farmd.sync.in_use import below
@@ -48,7 +49,10 @@ class ReleaseJob:
     def compare(self) -> None:
         """Report what `deploy` would change, and change nothing."""
         with self._node.locked(SyncWork.LOOKING, LOCK_S), self._all.transaction:
-            self._record_release()
+            manifest, _ = self._record_release()
+            if self._tree.has_app_file:
+                with self._node.failing(self._tree.path):
+                    self._node.refuse_unprotected_data(self._tree, manifest, self._all.report)
 
     def deploy(self) -> None:
         """Stage the release on all nodes, and then switch them as the rolling operation commands through `turns`.
@@ -62,9 +66,9 @@ class ReleaseJob:
             manifest, changes = self._record_release()
             if changes:
                 version = nodes.next_release(self._tree, changes, [self._site])
-                if self._tree.config.application and not self._tree.config.engine:
+                if self._tree.has_app_file:
                     with self._node.failing(self._tree.path):
-                        version = replace(version, has_migration=application.has_migration(manifest))
+                        version = replace(version, has_migration=bool(app_of(manifest).migrate), is_new_release=True)
                 nodes.transaction.take(self._tree, version, manifest, self._site)
                 nodes.offer(self._tree, version, manifest, self._site)
             if nodes.prepare():
@@ -101,7 +105,7 @@ class ReleaseJob:
             if number and not versions:
                 raise NO_SUCH_VERSION.error(version=number, previous=False, path=tree.path, me=node.me)
             with node.failing(tree.path):
-                read = stack_text if tree.config.engine else application.app_text
+                read = stack_text if tree.config.engine else app_text
                 text = read(tree.store.manifest(record, versions[-1])) if versions else ""
         self._all.report("app-file", text=text)
 
@@ -127,9 +131,12 @@ class ReleaseJob:
             source = self._source()
             left_out = self._left_out(source)
             owner = _owner(self._request.owner, node.me)
-            manifest = self._all.transaction.record(
-                tree, source, lambda files: files.release(base, self._site, owner, left_out)
-            )
+
+            def read(files: TreeRecorder) -> Manifest:
+                release = files.release(base, self._site, owner, left_out)
+                return with_confined_mark(release, base) if tree.has_app_file else release
+
+            manifest = self._all.transaction.record(tree, source, read)
             changes = manifest.changes_since(base)
         report_changes(self._all.report, tree, changes, is_first=False)
         return manifest, changes

@@ -5,10 +5,14 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
+from pathlib import PurePath
 from typing import TypedDict
 
+from farmd.apps.places import example_folder
+from farmd.apps.refused_writes import DATABASE
 from farmd.base.phrases import some_of
 from farmd.config.shared_paths import SYNC_PORT
+from farmd.findings.catalogue import application_data
 from farmd.findings.catalogue.sync import (
     SYNC_BEHIND,
     SYNC_LOCAL_CHANGE,
@@ -20,7 +24,7 @@ from farmd.findings.catalogue.sync import (
     SYNC_UNCONFIRMED,
 )
 from farmd.findings.finding import Finding
-from farmd.model.sync import FIT_STATES, SharedPathData
+from farmd.model.sync import FIT_STATES, SharedPathData, UnprotectedData
 
 _NAMED = 3
 
@@ -110,6 +114,23 @@ class SyncGate:
         for path in status["paths"]:
             if path["state"] in FIT_STATES and path["change_count"]:
                 yield _local_change_finding(me, path)
+            if path["state"] in FIT_STATES and "unprotected" in path:
+                yield from _unprotected_findings(me, str(PurePath(path["directory"]).parent), path["unprotected"])
+
+
+def _unprotected_findings(me: str, folder: str, data: UnprotectedData) -> Iterator[Finding]:
+    """Yield the findings for the `data` of the application whose release and home are in `folder`."""
+    values = {"me": me, "module": data["application"]}
+    if names := data["databases"]:
+        yield application_data.DATABASE_ON_ONE_NODE(names=names, path=folder, **values)
+    if names := data["uploaded_databases"]:
+        yield application_data.DATABASE_AMONG_UPLOADS(names=names, path=folder, **values)
+    if names := data["files"]:
+        yield application_data.FILES_ON_ONE_NODE(names=names, folder=example_folder(names), **values)
+    if DATABASE in data["refused"]:
+        yield application_data.DATABASE_WRITE_REFUSED(**values)
+    elif names := data["refused"]:
+        yield application_data.WRITE_REFUSED(names=names, folder=example_folder(names), **values)
 
 
 def _local_change_finding(me: str, path: SharedPathData) -> Finding:

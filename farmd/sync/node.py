@@ -8,21 +8,25 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
+from math import inf
 from pathlib import Path
 from typing import Any
 
+from farmd.apps.places import example_folder
 from farmd.base.clock import boot_id, utc_of_s, utc_text
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.client import Client
 from farmd.compat import sync_store
 from farmd.config.shared_paths import SharedPath
+from farmd.findings.catalogue.application_data import DATABASE_FILE, UNDECLARED_FILES
 from farmd.findings.catalogue.sync import NOT_SHARED, SYNC_BUSY, SYNC_FAILED
 from farmd.model.rolling import CheckOutcome
-from farmd.model.sync import ReleaseData, SharedPathData
+from farmd.model.sync import ReleaseData, SharedPathData, UnprotectedData
 from farmd.sync import copying, trees, wire
 from farmd.sync.application import load_application
+from farmd.sync.application_data import ApplicationData, app_of
 from farmd.sync.changes import ChangeKind, Changes, directories_of, first_of, inverted, significant, some_names
 from farmd.sync.comparing import compare
 from farmd.sync.deployed import deployed_in
@@ -86,6 +90,24 @@ class SharedTree:
     """Why the last attempt to catch up, to reload or to publish by itself has failed."""
     holders: tuple[str, ...] = ()
     """The peers that had the newest version at the last attempt to catch up."""
+    strays: list[str] = field(default_factory=list)
+    """Of an application, as the next two are: see `ApplicationData`."""
+    databases: list[str] = field(default_factory=list)
+    uploaded_databases: list[str] = field(default_factory=list)
+    surveyed_s: float = -inf
+    """When these three were last looked for, by `time.monotonic`."""
+    refused: list[str] = field(default_factory=list)
+    """Where the application's live release was not allowed to write."""
+
+    def forget_survey(self) -> None:
+        """Drop what is known of the application's data, because another release comes. It is looked for again soon."""
+        self.strays, self.databases, self.uploaded_databases, self.refused = [], [], [], []
+        self.surveyed_s = -inf
+
+    @property
+    def has_app_file(self) -> bool:
+        """Whether the path has the releases of an application from a `farm-app.toml`."""
+        return bool(self.config.application) and not self.config.engine
 
     @property
     def path(self) -> str:
@@ -289,6 +311,43 @@ class SyncNode:
                     if may_be_torn and tree.live.has_changes_after(record.flushed_ns):
                         self._restore(tree, current)
                     self.ledger.update({tree.path: {"boot": self.boot}}, must=False)
+                if scan and tree.has_app_file:
+                    data = self.application_data(tree, current)
+                    tree.strays, tree.databases = data.strays(), data.databases()
+                    tree.uploaded_databases, tree.surveyed_s = data.uploaded_databases(), time.monotonic()
+
+    def application_data(self, tree: SharedTree, release: Manifest, *, scan: bool = False) -> ApplicationData:
+        """Return the data of the application of `tree`, whose directory has `release`. Raises OSError.
+
+        Without `scan`, the directory's differences from `release` are those that `refresh` has found.
+        """
+        record, live = self.ledger[tree.path], tree.live
+        # Sizes and times suffice, so no file is read.
+        local = compare(release, live.real, None, live.patterns, time.time_ns()) if scan else live.local
+        return ApplicationData(live, local, release, record.version.at_ns, is_prepared=not record.owes_reload)
+
+    def refuse_unprotected_data(self, tree: SharedTree, new: Manifest, report: Callable[..., None]) -> None:
+        """Raise Refused if the application of `tree` has data on this node that the release `new` leaves unprotected.
+
+        `report` gets the cause, too: a deployment ends with the error of only one node. Raises OSError.
+        """
+        if (current := self.current(tree)) is None:
+            return
+        app, data = app_of(new), self.application_data(tree, current)
+        databases = [*data.databases(), *data.uploaded_databases(app.uploads)]
+        strays = data.strays((*app.uploads, *app.disposable), with_changes=False)
+        if databases or strays:
+            report("unprotected", names=[*databases, *strays])
+        self.refuse_databases(tree, databases)
+        if strays:
+            values = {"names": strays, "folder": example_folder(strays)}
+            raise UNDECLARED_FILES.error(application=tree.config.application, me=self.me, **values)
+
+    def refuse_databases(self, tree: SharedTree, names: Sequence[str]) -> None:
+        """Raise Refused if there are `names` of database files of the application of `tree`."""
+        if names:
+            values = {"names": names, "path": tree.live.place.parent}
+            raise DATABASE_FILE.error(application=tree.config.application, me=self.me, **values)
 
     def _has_crashed(self, tree: SharedTree) -> bool:
         """Return whether the server went down without a shutdown, and `refresh` has not dealt with `tree` since."""
@@ -493,4 +552,12 @@ class SyncNode:
         if (version := record.version) and not (tree.config.application and record.is_empty):
             at = utc_of_s(version.at_ns / 1e9)
             data["release"] = ReleaseData(version=version.number, at=at, by=version.by, note=version.note)
+        if tree.strays or tree.databases or tree.uploaded_databases or tree.refused:
+            data["unprotected"] = UnprotectedData(
+                application=tree.config.application,
+                files=tree.strays,
+                databases=tree.databases,
+                uploaded_databases=tree.uploaded_databases,
+                refused=tree.refused,
+            )
         return data

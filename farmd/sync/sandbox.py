@@ -7,10 +7,8 @@ its own, which ends with it.
 
 from __future__ import annotations
 
-import errno
 import os
 import signal
-import struct
 import subprocess
 import threading
 from collections.abc import Callable, Sequence
@@ -23,17 +21,13 @@ from farmd.base.errors import reason_and_file
 from farmd.base.files.handles import scoped
 from farmd.base.privacy import private
 from farmd.host import shell
+from farmd.host.landlock import restrict_writes as restrict_writes
 
 _T = TypeVar("_T")
 
 COMMAND_S = 60.0
 _SAID_BYTES = 1000
 
-_CREATE_RULESET, _ADD_RULE, _RESTRICT_SELF = 444, 445, 446
-_NO_NEW_PRIVS = 38
-_REMOVE_DIR, _MAKE_DIR, _REFER, _TRUNCATE = 1 << 4, 1 << 7, 1 << 13, 1 << 14
-_WRITES = 0x3FF2
-"""Of <linux/landlock.h>: write a file, and make, remove, link and rename every kind of name."""
 _NEW_MOUNTS = 0x20000
 _READ_ONLY, _REMOUNT, _BIND, _RECURSIVE, _PRIVATE = 1, 32, 4096, 16384, 1 << 18
 
@@ -65,30 +59,6 @@ def confined(work: Callable[[], _T], *writable: Path, exchanges_in: Path | None 
         return work()
 
     return in_thread(run).result()
-
-
-def restrict_writes(writable: Sequence[Path], exchanges_in: Path | None = None) -> None:
-    """Limit this thread's writes to the folders `writable` with Landlock; do nothing if the kernel cannot.
-
-    In `exchanges_in`, the thread may still exchange directories.
-    """
-    try:
-        abi = libc.call("syscall", _CREATE_RULESET, None, 0, 1)
-    except OSError as error:
-        if error.errno in (errno.ENOSYS, errno.EOPNOTSUPP, errno.EPERM):  # EPERM: a container's filter.
-            return
-        raise
-    if abi < 2:  # It would forbid every rename from one directory to another.
-        return
-    rights = _WRITES | (_TRUNCATE if abi > 2 else 0)
-    rules = [(place, rights) for place in writable]
-    rules += [(exchanges_in, _REMOVE_DIR | _MAKE_DIR | _REFER)] if exchanges_in else []
-    with scoped(libc.call("syscall", _CREATE_RULESET, struct.pack("=Q", rights), 8, 0)) as ruleset:
-        for place, allowed in rules:
-            with scoped(os.open(place, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) as fd:
-                libc.call("syscall", _ADD_RULE, ruleset, 1, struct.pack("=Qi", allowed, fd), 0)
-        libc.call("prctl", _NO_NEW_PRIVS, 1, 0, 0, 0)
-        libc.call("syscall", _RESTRICT_SELF, ruleset, 0)
 
 
 def run_command(command: str, place: Path, mounts: Sequence[tuple[Path, Path]] = ()) -> str:

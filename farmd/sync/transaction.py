@@ -30,6 +30,8 @@ from farmd.findings.catalogue.sync import (
     SYNC_LACKS_CERTIFICATE,
 )
 from farmd.sync import trees
+from farmd.sync.application import report_refused_writes, unlink_uploads
+from farmd.sync.application_data import app_of
 from farmd.sync.changes import (
     ChangeKind,
     Changes,
@@ -101,6 +103,9 @@ class _PathPlan:
     pending: PendingLoad = NOTHING_PENDING
     left_running: tuple[str, ...] = ()
     """Services with the old code that this switch does not restart, because the node has clients."""
+    old: Manifest | None = None
+    new_uploads: tuple[str, ...] = ()
+    """The upload folders of an application to which its directory has no link yet."""
 
 
 class Transaction:
@@ -228,7 +233,9 @@ class Transaction:
         node = self._node
         for plan in self._plans:
             with node.failing(plan.tree.path):
-                old = node.current(plan.tree)
+                plan.old = old = node.current(plan.tree)
+                if plan.version.is_new_release and node.work is SyncWork.PUBLISHING:
+                    node.refuse_unprotected_data(plan.tree, plan.manifest, self._report)
                 if not plan.recorded_ns:
                     # A node that catches up may have lost its files, and must get all of them back.
                     is_sync = node.work is SyncWork.PUBLISHING and plan.site is None
@@ -321,6 +328,7 @@ class Transaction:
         node = self._node
         if self._has_switched:
             return
+        self._record_strays()
         with node.switching, node.keeping_turn(self.roll):
             with node.failing("sync"):
                 node.ledger.update({plan.tree.path: self._fields_before_switch(plan) for plan in self._plans})
@@ -330,6 +338,26 @@ class Transaction:
             for plan in self._plans:
                 if failure := node.reload(plan.tree, self._report_quietly, migrates=plan.tree.path in migrates):
                     raise failure
+        for plan in self._plans:
+            if plan.version.is_new_release:
+                self._refuse_new_databases(plan)
+
+    def _record_strays(self) -> None:
+        """Record what the applications have written, before a `prepare` adds to it, and which links they lack."""
+        for plan in self._plans:
+            live = plan.tree.live
+            if plan.tree.has_app_file and plan.old is not None:
+                with self._node.failing(plan.tree.path):
+                    plan.new_uploads = tuple(
+                        name for name in app_of(plan.manifest).uploads if not (live.real / name).is_symlink()
+                    )
+                    self._node.application_data(plan.tree, plan.old, scan=True).record()
+
+    def _refuse_new_databases(self, plan: _PathPlan) -> None:
+        """Raise Refused if the release in `plan` has made a database file, in `prepare`, `migrate` or at its start."""
+        with self._node.failing(plan.tree.path):
+            data = self._node.application_data(plan.tree, plan.manifest, scan=True)
+            self._node.refuse_databases(plan.tree, [*data.databases(), *data.uploaded_databases()])
 
     def revert(self) -> None:
         """Undo `switch_tentatively`, if that has begun. No commit may follow."""
@@ -339,15 +367,28 @@ class Transaction:
         with node.switching, node.keeping_turn(self.roll):
             for plan in switched:
                 plan.tree.is_tentative = False
+                if plan.version.is_new_release:
+                    report_refused_writes(plan.tree.config.application, self._report_quietly)
                 if plan.todo and (old := node.current(plan.tree)):
                     with suppress(OSError):  # `tidy` makes what is left from the store.
                         plan.tree.stage.switch_back(old)
             steps = [step for plan in switched for step in self._clear_release(plan)]
+            for plan in switched:
+                self._undo_links(plan)
             failures = [node.reload(plan.tree, self._report_quietly) for plan in switched]
         for step in steps:
             self._report_quietly(step.step, **step.values)
         for failure in filter(None, failures):
             raise failure
+
+    def _undo_links(self, plan: _PathPlan) -> None:
+        """Undo the links that a failed release has made.
+
+        The upload folders that it has brought end with it, so the old release needs their files in its own folders.
+        """
+        if plan.new_uploads and plan.version.is_new_release:
+            with suppress(FarmError):  # The links stay, and lead to the files.
+                unlink_uploads(plan.tree.config, plan.new_uploads, self._node.me)
 
     def abort(self, cause: str) -> None:
         """End the transaction without a commit, and revert any switch. With a `cause`, the history
@@ -388,6 +429,8 @@ class Transaction:
         """
         node = self._node
         failures = []
+        if not self._has_switched:
+            self._record_strays()
         with node.switching:
             with node.failing("sync"):
                 for plan in self._plans:
@@ -413,6 +456,7 @@ class Transaction:
         for plan in self._plans:
             tree = plan.tree
             tree.has_switched = True
+            tree.forget_survey()
             if plan.todo:
                 with node.failing(tree.path):
                     tree.stage.switch(node.extractor(tree, plan.manifest))
@@ -433,6 +477,8 @@ class Transaction:
             text = f"a program has mounted {data['names']} of {path}, and sees an earlier version until it is restarted"
             self._node.emit("sync.mount_outdated", text, data)
             self._report("mount-outdated", **data)
+        if plan.version.is_new_release and self.roll:
+            report_refused_writes(plan.tree.config.application, self._report)
         if plan.left_running:
             self._report("old-code", path=path, units=list(plan.left_running))
         for step in self._node.set_aside(plan.tree) if plan.todo else ():

@@ -15,6 +15,7 @@ from farmd.base.log import log
 from farmd.findings.catalogue.sync import SYNC_BUSY
 from farmd.model.sync import SharedPathData
 from farmd.sync.agent_calls import SyncRequest
+from farmd.sync.application_refusals import is_confined, logged_refusals, prepared_ns
 from farmd.sync.catch_up import ask_others, catch_up
 from farmd.sync.changes import significant
 from farmd.sync.deployed import deployed_in, spared_changes, without
@@ -30,6 +31,11 @@ _POLL_S = 0.25
 _ASK_S, _ASK_SOON_S = 5.0, 0.25
 _RETRY_S = 15.0
 _APPLICATION_S = 10.0
+_SURVEY_S = 60.0
+"""So often each application's folders are searched for data that only this node has."""
+_JOURNAL_S = 15.0
+_FIRST_JOURNAL_NS = 3600 * 10**9
+_MOST_REFUSALS = 20
 _IMAGES_S = 20.0
 _FLUSH_S = 30.0
 """The kernel writes its cache out about as often, so this adds little."""
@@ -55,6 +61,9 @@ class SyncUpkeep:
         self._imaged_s = dict.fromkeys(node.trees, -inf)
         self._pruned: dict[str, PathRecord] = {}
         """By a stack's path, its record when its images were last pruned."""
+        self._journal_read_ns = time.time_ns() - _FIRST_JOURNAL_NS
+        self._refused_ns: dict[str, dict[str, int]] = {}
+        """By application and place, when a write was last refused."""
         self.sure_ns = 0
         """The node's `sure_ns`, as it was before `paths` were read. So they include what the node has heard by then."""
 
@@ -63,6 +72,8 @@ class SyncUpkeep:
         steps = [(self.follow_others, self._woken), (self.poll, None), (self.survey, self._news)]
         if any(tree.config.engine for tree in self._node.trees.values()):
             steps.append((self.keep_images, None))
+        if any(tree.has_app_file for tree in self._node.trees.values()):
+            steps.append((self.read_refusals, None))
         for step, event in steps:
             threading.Thread(target=self._repeat, args=(step, event or threading.Event()), daemon=True).start()
 
@@ -134,6 +145,23 @@ class SyncUpkeep:
                 log(node.me, "sync.images_failed", f"{tree.config.application}: {reason_and_file(error)}")
         return 1.0
 
+    def read_refusals(self) -> float:
+        """Note the writes that the applications' live releases were refused. Return the seconds until the next run."""
+        trees = {tree.config.application: tree for tree in self._node.trees.values() if tree.has_app_file}
+        began_ns = time.time_ns()
+        if confined := set(filter(is_confined, trees)):
+            # The journal may get a line a moment after its time.
+            for name, place, at_ns in logged_refusals(confined, self._journal_read_ns - 2 * 10**9):
+                times_ns = self._refused_ns.setdefault(name, {})
+                times_ns[place] = max(at_ns, times_ns.get(place, 0))
+        self._journal_read_ns = began_ns
+        for name, times_ns in self._refused_ns.items():
+            since_ns = prepared_ns(name)
+            current = sorted(place for place, at_ns in times_ns.items() if at_ns > since_ns)[:_MOST_REFUSALS]
+            self._refused_ns[name] = {place: times_ns[place] for place in current}
+            trees[name].refused = current
+        return _JOURNAL_S
+
     def lagging(self) -> list[str]:
         """Return the other members of the view that lacked one of this node's versions at their last answer."""
         node = self._node
@@ -192,6 +220,7 @@ class SyncUpkeep:
         scan_s = inf if tree.config.application else _BLIND_SCAN_S if tree.live.is_blind else _SCAN_S
         if is_scan := now_s - self._scanned_s[tree.path] > scan_s:
             self._scanned_s[tree.path] = now_s
+        is_scan |= tree.has_app_file and now_s - tree.surveyed_s > _SURVEY_S
         try:
             node.tidy(tree)
             record = node.ledger[tree.path]

@@ -33,6 +33,8 @@ class Version:
     """The `at_ns` of the path's last versions that broke a check, and were undone. Each version passes them on, so a
     node that has missed the undo learns of it."""
     has_migration: Annotated[bool, SPARSE] = field(default=False, compare=False)
+    is_new_release: Annotated[bool, SPARSE] = field(default=False, compare=False)
+    """An application's deployment has made it. A node with undeclared data refuses that, but never a rollback."""
     deployed: Annotated[tuple[str, ...] | None, SPARSE] = field(default=None, compare=False)
     """The path's folders that deployments fill. Each version passes them on. None: not known to the version's node."""
 

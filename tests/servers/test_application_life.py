@@ -124,7 +124,7 @@ def test_a_folder_and_an_archive_become_two_applications(cluster):
     assert (cluster.get("shop"), cluster.get("blog")) == ("v1 app-shop 200", "b1 app-blog 200")
     assert (sum(cluster.count("sleep 2001")), cluster.count("sleep 2002")) == (1, [1, 1])
     assert cluster.must("ls -A /srv/farm/shop/release", "node2").split() == [
-        *("built", "farm-app.toml", "helpers", "server.py")
+        *(".farm-confined", "built", "farm-app.toml", "helpers", "server.py")
     ]
     cluster.wait_healthy()
     assert not {code for code in cluster.problems() if code.startswith("sync-")}
@@ -178,7 +178,7 @@ def test_a_node_that_returns_from_a_power_cut_prepares_the_new_release_and_keeps
     cluster.farm.wait(
         "node1 has the single worker", lambda: not cluster.run("pgrep -fx 'sleep 2001'").returncode, seconds=90
     )
-    cluster.write("blog", "b2", more=JOBS.replace("100", "300"))
+    cluster.write("blog", "b2", more='disposable = ["built"]\n' + JOBS.replace("100", "300"))
     cluster.must("farmctl deploy /var/tmp/blog --force")
     cluster.lab.power("node2", Power.ON)
 

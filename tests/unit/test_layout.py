@@ -68,7 +68,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "apps": COMMON | {"host", "uploads.names"},
     "compose": COMMON | {"host"},
     "libvirt": COMMON | {"filter"},
-    "sync": COMMON | {"channel", "client", "trees", "host", "operations", "apps", "compose"},
+    "sync": COMMON | {"channel", "client", "trees", "host", "operations", "apps", "compose", "uploads.names"},
     "checks": COMMON | {"host", "apps", "compose", "libvirt"},
     "modules": COMMON | {"host", "checks", "libvirt"},
     "proxy": COMMON | {"host", "checks", "balancing", "apps", "uploads.names"},

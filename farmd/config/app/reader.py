@@ -56,6 +56,7 @@ def parse_app(text: str, path: Path = Path(APP_FILE)) -> AppConfig:
         migrate=file.migrate,
         static={f"{prefix.rstrip('/')}/": folder for prefix, folder in file.static.items()},
         uploads=tuple(dict.fromkeys(file.uploads)),
+        disposable=tuple(dict.fromkeys(file.disposable)),
         environment=dict(file.environment),
         workers=tuple(_build_worker(name, table) for name, table in file.worker.items()),
         timers=tuple(Timer(name, table.command, table.schedule, table.timeout) for name, table in file.timer.items()),
@@ -87,6 +88,11 @@ def _key_errors(file: AppFile) -> Iterator[ValidationError]:
     for i, name in enumerate(file.uploads):
         if name == APP_FILE or any(name.startswith(f"{other}/") for other in file.uploads):
             yield ValidationError(("uploads", i), f'"{name}" is no folder of its own', "Remove it.")
+    for i, name in enumerate(file.disposable):
+        if name == APP_FILE:
+            yield ValidationError(("disposable", i), f'"{name}" is no folder', "Remove it.")
+        elif any(Path(name).is_relative_to(folder) for folder in file.uploads):
+            yield ValidationError(("disposable", i), f'"{name}" is among the uploads', "Remove it from one of the two.")
     for name in file.environment:
         if name == "PORT":
             step = "Remove it, and let the web process listen at $PORT."

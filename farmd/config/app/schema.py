@@ -7,14 +7,23 @@ from typing import Annotated
 
 from pydantic import Field
 
-from farmd.config.app.value_types import AppCommand, AppName, HealthPage, ReleaseFolder, Schedule, StopSignal, Variable
+from farmd.config.app.value_types import (
+    AppCommand,
+    AppName,
+    DisposableFolder,
+    HealthPage,
+    ReleaseFolder,
+    Schedule,
+    StopSignal,
+    Variable,
+)
 from farmd.config.app.values import STOP_TIMEOUT_S, TIMER_TIMEOUT_S, Instances
 from farmd.config.farm.schema import Table, choice
 from farmd.config.module.value_types import Duration, HostName, timeout_from
 
 MAX_HOSTS = 100
 MAX_ENTRIES = 16
-"""An application has at most so many workers, so many timers, so many static folders, and so many upload folders."""
+"""An application has at most so many workers, so many timers, and so many folders of each kind."""
 
 
 class WebTable(Table):
@@ -70,6 +79,9 @@ class AppFile(Table):
     uploads: Annotated[list[ReleaseFolder], Field(max_length=MAX_ENTRIES)] = Field(default=[])
     """Folders of the application that [every node writes](../how-to/uploads.md), such as `["media"]`. No deployment
     touches them, and one stays until `farmctl module edit` removes it."""
+    disposable: Annotated[list[DisposableFolder], Field(max_length=MAX_ENTRIES)] = Field(default=[])
+    """Folders whose files may be lost, such as `["var/cache", "~/.config"]`. Each node has its own. The processes
+    [write only](../how-to/application.md#where-it-may-write) there, to `uploads`, and to the usual caches and logs."""
     environment: dict[str, Variable] = Field(default={})
     """A table of variables for all commands. A secret of the same name wins."""
     web: WebTable

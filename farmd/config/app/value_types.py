@@ -12,6 +12,7 @@ from typing import Annotated
 
 from pydantic import PlainValidator
 
+from farmd.config.app.values import HOME
 from farmd.config.farm.schema import refuse, shown, trimmed
 
 _NAME = re.compile(r"[a-z]([a-z0-9-]{0,22}[a-z0-9])?")
@@ -57,6 +58,16 @@ def _parse_static_folder(value: object) -> str:
     raise refuse(f"is {shown(value)}, not a folder inside the application", hint, trimmed(value))
 
 
+def _parse_disposable_folder(value: object) -> str:
+    """Return the folder `value` as a normal path below the release or the home, or raise a validation error."""
+    if isinstance(value, str) and re.fullmatch(r"(~/)?[\w.@+-][\w.@+/-]{0,200}", value, re.ASCII):
+        folder = PurePosixPath(value)
+        if folder.parts not in ((), (HOME,)) and ".." not in folder.parts:
+            return str(folder)
+    hint = 'Write one such as "var/cache", or "~/.config" for one in $HOME. /tmp needs no declaration.'
+    raise refuse(f"is {shown(value)}, not a folder inside the application or its home", hint, trimmed(value))
+
+
 def _parse_variable(value: object) -> str:
     """Convert the value of an environment variable (a string, number or boolean) to text, or raise an error."""
     if isinstance(value, int | float):
@@ -86,6 +97,7 @@ AppName = Annotated[str, PlainValidator(_validate_app_name)]
 HealthPage = Annotated[str, PlainValidator(_validate_page)]
 AppCommand = Annotated[str, PlainValidator(_parse_command)]
 ReleaseFolder = Annotated[str, PlainValidator(_parse_static_folder)]
+DisposableFolder = Annotated[str, PlainValidator(_parse_disposable_folder)]
 Variable = Annotated[str, PlainValidator(_parse_variable)]
 Schedule = Annotated[str, PlainValidator(_validate_schedule)]
 StopSignal = Annotated[str, PlainValidator(_parse_signal)]

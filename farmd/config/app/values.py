@@ -10,6 +10,8 @@ from pathlib import Path
 
 APP_FILE = "farm-app.toml"
 APPS_FOLDER = Path("/srv/farm")
+HOME = "~"
+"""Stands for `$HOME` in the name of a disposable folder."""
 STOP_TIMEOUT_S = 60.0
 TIMER_TIMEOUT_S = 3600.0
 WEB, PREPARE, MIGRATE = "web", "prepare", "migrate"
@@ -77,6 +79,8 @@ class AppConfig:
     """By the beginning of a URL path, which ends in a slash, a folder relative to the release."""
     uploads: tuple[str, ...] = ()
     """The upload folders, relative to the release."""
+    disposable: tuple[str, ...] = ()
+    """The further folders that the processes may write, relative to the release or to `HOME`."""
     environment: Mapping[str, str] = field(default_factory=dict)
     workers: tuple[Worker, ...] = ()
     timers: tuple[Timer, ...] = ()

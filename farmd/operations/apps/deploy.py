@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 
 from farmd.apps import layout
+from farmd.apps.review import review_release
 from farmd.apps.translation import module_changes, module_values
 from farmd.base.errors import FarmError, reason
 from farmd.base.phrases import listed
@@ -127,6 +128,8 @@ def _plan(cluster: Clients, order: AppOrder) -> AppPlan:
         if new_hosts := [host for host in app.hosts if host not in present["site"]["hosts"]]:
             cause = f"it does not have the host name {listed(new_hosts)} yet"
             raise findings.APPLICATION_NOT_PERMITTED.error(application=order.name, cause=cause)
+    if order.release.action != "rollback":
+        review_release(app, Path(order.release.source))
     return plan_release(cluster, text, vip=order.vip)
 
 

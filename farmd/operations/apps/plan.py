@@ -12,6 +12,7 @@ from pathlib import Path
 from farmd.apps import layout
 from farmd.apps.account import is_user_taken, listening_ports
 from farmd.apps.jobs import schedule_errors
+from farmd.apps.review import review_release
 from farmd.apps.translation import application_of, module_changes, module_values, with_both
 from farmd.base.errors import ConfigError
 from farmd.base.phrases import listed
@@ -87,6 +88,7 @@ def release_file(cluster: Clients, name: str, version: int = 0) -> str:
 def show_plan(cluster: Clients, plan: AppPlan, source: str) -> Steps[None]:
     """Yield what the deployment of the folder `source` by `plan` would make and change."""
     app = plan.app
+    review_release(app, Path(source))
     changes = {**plan.before_files, **plan.after_files}
     if plan.is_new:
         processes = [WEB, *(worker.process for worker in app.workers), *(timer.process for timer in app.timers)]
