@@ -74,7 +74,7 @@ def add_strays(release: Path, folders: Iterable[str]) -> None:
     replace_file(_record_file(release), json.dumps(sorted(strays)).encode())
 
 
-class ApplicationData:
+class NodeLocalData:
     """What an application has in its live directory and its home, besides the files of its `release`."""
 
     def __init__(

@@ -26,7 +26,7 @@ from farmd.model.rolling import CheckOutcome
 from farmd.model.sync import ReleaseData, SharedPathData, UnprotectedData
 from farmd.sync import copying, trees, wire
 from farmd.sync.application import load_application
-from farmd.sync.application_data import ApplicationData, app_of
+from farmd.sync.application_data import NodeLocalData, app_of
 from farmd.sync.changes import ChangeKind, Changes, directories_of, first_of, inverted, significant, some_names
 from farmd.sync.comparing import compare
 from farmd.sync.deployed import deployed_in
@@ -91,7 +91,7 @@ class SharedTree:
     holders: tuple[str, ...] = ()
     """The peers that had the newest version at the last attempt to catch up."""
     strays: list[str] = field(default_factory=list)
-    """Of an application, as the next two are: see `ApplicationData`."""
+    """Of an application, as the next two are: see `NodeLocalData`."""
     databases: list[str] = field(default_factory=list)
     uploaded_databases: list[str] = field(default_factory=list)
     surveyed_s: float = -inf
@@ -316,7 +316,7 @@ class SyncNode:
                     tree.strays, tree.databases = data.strays(), data.databases()
                     tree.uploaded_databases, tree.surveyed_s = data.uploaded_databases(), time.monotonic()
 
-    def application_data(self, tree: SharedTree, release: Manifest, *, scan: bool = False) -> ApplicationData:
+    def application_data(self, tree: SharedTree, release: Manifest, *, scan: bool = False) -> NodeLocalData:
         """Return the data of the application of `tree`, whose directory has `release`. Raises OSError.
 
         Without `scan`, the directory's differences from `release` are those that `refresh` has found.
@@ -324,7 +324,7 @@ class SyncNode:
         record, live = self.ledger[tree.path], tree.live
         # Sizes and times suffice, so no file is read.
         local = compare(release, live.real, None, live.patterns, time.time_ns()) if scan else live.local
-        return ApplicationData(live, local, release, record.version.at_ns, is_prepared=not record.owes_reload)
+        return NodeLocalData(live, local, release, record.version.at_ns, is_prepared=not record.owes_reload)
 
     def refuse_unprotected_data(self, tree: SharedTree, new: Manifest, report: Callable[..., None]) -> None:
         """Raise Refused if the application of `tree` has data on this node that the release `new` leaves unprotected.
