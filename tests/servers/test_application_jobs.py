@@ -20,7 +20,7 @@ pytestmark = pytest.mark.lab
 
 NODES = ("node1", "node2", "node3")
 TIMER_S = 15
-HOME = "/srv/farm/tasks/home"
+FLAGS = "/srv/farm/tasks/home/.cache"
 FILES = {
     "farm-app.toml": f"""
 name = "tasks"
@@ -46,9 +46,9 @@ while not stops:
 """,
     "timer.sh": """
 echo begin
-while [ -e ~/hold ]; do sleep 0.2; done
+while [ -e ~/.cache/hold ]; do sleep 0.2; done
 echo end
-! [ -e ~/fail ]
+! [ -e ~/.cache/fail ]
 """,
 }
 
@@ -93,7 +93,7 @@ class Tasks:
 
     def hold_timer(self):
         """Return a run of the timer that goes on until the file `hold` is removed."""
-        self.on_all(f"touch {HOME}/hold")
+        self.on_all(f"touch {FLAGS}/hold")
         self.farm.wait("the timer's job runs", lambda: self.lines("timer-sweep")[-1][2] == "begin", seconds=120)
         return self.wait_timer("running")
 
@@ -152,7 +152,7 @@ def test_a_one_off_has_the_user_the_secrets_the_streams_and_its_exit_status(task
 def test_jobs_finish_at_a_deployment_a_changed_secret_and_a_restart(tasks):
     tasks.hold_timer()
     done = tasks.run("sed -i s/v1/v2/ /opt/tasks/worker.py; farmctl deploy /opt/tasks")
-    tasks.on_all(f"rm {HOME}/hold")
+    tasks.on_all(f"rm {FLAGS}/hold")
     assert done.returncode == 0, done.stderr
     assert tasks.lines("worker-mail")[-1][2].endswith("v2")
     for command in ("echo new | farmctl module secret tasks TOKEN", "farmctl module restart tasks --node all"):
@@ -177,7 +177,7 @@ def test_a_drain_moves_the_worker_and_ends_only_after_the_timers_job(tasks):
     sh(tasks.lab, "node1", f"systemd-run --unit drain farmctl drain {node}")
     tasks.farm.wait("the worker has moved", lambda: tasks.owner() != node)
     tasks.farm.wait("the drain waits", lambda: "sweep" in sh(tasks.lab, "node1", "journalctl -u drain"))
-    tasks.on_all(f"rm {HOME}/hold")
+    tasks.on_all(f"rm {FLAGS}/hold")
     tasks.farm.wait("the drain has ended", lambda: "drained in" in sh(tasks.lab, "node1", "journalctl -u drain"))
     tasks.farm.wait("the timer has moved", lambda: tasks.wait_timer("succeeded")["node"] != node)
     sh(tasks.lab, "node1", f"farmctl undrain {node}")
@@ -185,9 +185,9 @@ def test_a_drain_moves_the_worker_and_ends_only_after_the_timers_job(tasks):
 
 
 def test_a_failed_run_is_a_finding_until_the_next_good_one(tasks):
-    tasks.on_all(f"touch {HOME}/fail")
+    tasks.on_all(f"touch {FLAGS}/fail")
     tasks.wait_problem("timer-failed")
-    tasks.on_all(f"rm {HOME}/fail")
+    tasks.on_all(f"rm {FLAGS}/fail")
     tasks.wait_problem("timer-failed", is_shown=False)
 
 
@@ -198,7 +198,7 @@ def test_a_power_cut_is_a_finding_and_does_not_end_the_log(tasks):
     tasks.lab.power(lost, Power.CUT)
     tasks.wait_problem("timer-cut-off", node=other)
     tasks.lab.power(lost, Power.ON)
-    tasks.on_all(f"rm -f {HOME}/hold")
+    tasks.on_all(f"rm -f {FLAGS}/hold")
     tasks.wait_problem("timer-cut-off", is_shown=False, node=other)
     tasks.farm.wait("its lines come again", lambda: f"{lost} web" in sh(tasks.lab, other, "cat /opt/log"), seconds=120)
     assert f"{tasks.owner()} worker-mail | begin v2" in sh(tasks.lab, other, "cat /opt/log")
@@ -224,5 +224,5 @@ def test_a_hand_written_timer_runs_and_its_module_is_added_while_another_job_goe
     tasks.farm.wait("it has run", lambda: summary in tasks.run("farmctl status").stdout, seconds=120)
     assert "cleanup | cleaned" in sh(tasks.lab, "node2", "farmctl logs nightly")
     assert tasks.status()["timers"][0]["last"] == held
-    tasks.on_all(f"rm {HOME}/hold")
+    tasks.on_all(f"rm {FLAGS}/hold")
     tasks.wait_timer("succeeded")
