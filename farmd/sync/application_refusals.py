@@ -32,11 +32,11 @@ def prepared_ns(name: str) -> int:
 
 def logged_refusals(names: Collection[str], since_ns: int) -> Iterator[tuple[str, str, int]]:
     """Yield application, place and Unix time for each refusal that the applications `names` have logged since then."""
-    argv = ["journalctl", "--quiet", "--output=json", "--output-fields=MESSAGE,_SYSTEMD_UNIT", f"--lines={_MOST_LINES}"]
+    argv = ["journalctl", "--quiet", "--output=json", "--output-fields=MESSAGE,_SYSTEMD_UNIT"]
     argv += [f"--since=@{since_ns // 10**9}", f"--grep={SIGNS}"]
     argv += [f"--unit={layout.unit(name, '*')}" for name in names]
     try:
-        lines = programs.run(argv, _JOURNAL_S).output.splitlines()
+        lines = programs.run(argv, _JOURNAL_S).output.split("\n")[-_MOST_LINES:]
     except OSError:
         return
     for line in lines:

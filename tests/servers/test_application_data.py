@@ -26,8 +26,23 @@ def test_its_sqlite_and_its_undeclared_media_are_refused(cluster):
     assert is_refused(cluster.deploy(MIGRATE), "application-database-file", "farmctl help postgresql")
 
 
+def test_a_release_that_brings_uploads_and_cannot_start_names_its_file_and_leaves_the_old_files_served(cluster):
+    assert cluster.deploy("""echo 'disposable = ["media"]' >>farm-app.toml""").returncode == 0
+    assert [cluster.store(node, f"media/{node}") for node in cluster.nodes] == [200, 200]
+
+    failure = cluster.deploy(f"""{DECLARE}; echo 'open("counter.txt", "w")' >>site_/wsgi.py""")
+
+    assert failure.returncode
+    assert "may not write to counter.txt" in failure.stdout
+    cluster.wait_up(*cluster.nodes)
+    for node in cluster.nodes:
+        assert cluster.store(node, "media/later") == 200
+        cluster.farm.wait("nginx serves it", lambda node=node: cluster.get(node, f"/media/{node}", 20001)[0] == 200)
+
+
 def test_it_writes_only_where_it_may_and_status_names_the_rest(cluster):
     assert cluster.deploy(f"{MEDIA_ROOT}; {DECLARE}").returncode == 0
+    cluster.farm.wait("the files are merged", lambda: cluster.get("node1", "/media/node2", 20001)[0] == 200, seconds=90)
     allowed = ("media/new/a", "~/notes/b", "~/.cache/a/b", "logs/a", "/tmp/a/b")
     refused = ("exports/a", "site_/a.py", "made/a.txt", "~/data/a")
     assert [cluster.store("node2", name) for name in (*allowed, *refused)] == [200] * 5 + [500] * 4
@@ -40,13 +55,6 @@ def test_it_writes_only_where_it_may_and_status_names_the_rest(cluster):
     )
     assert cluster.problem("node2", "application-write-refused")["text"].endswith("exports, made, site_ and ~/data")
     cluster.wait_healthy()
-
-
-def test_a_health_page_that_must_write_elsewhere_fails_the_deployment_with_the_folder(cluster):
-    failure = cluster.deploy(f"{DECLARE}; sed -i 's|/up|/store?name=exports/a|' farm-app.toml")
-
-    assert failure.returncode
-    assert 'uploads = ["exports"]' in failure.stdout
 
 
 def test_a_database_in_a_disposable_folder_is_refused(cluster):

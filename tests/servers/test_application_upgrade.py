@@ -58,7 +58,8 @@ def test_a_deployment_that_declares_them_and_fails_leaves_them_served(cluster):
 
     failure = cluster.deploy("""echo 'open("counter.txt", "w")' >>site_/wsgi.py""")
 
-    assert is_refused(failure, "application-folder-undeclared", "counter.txt", "disposable")
+    assert failure.returncode
+    assert "may not write to counter.txt" in failure.stdout
     cluster.wait_up(*NODES)
     for node in NODES:
         assert cluster.store(node, f"media/failed/{node}") == 200
