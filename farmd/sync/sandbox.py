@@ -21,7 +21,7 @@ from farmd.base.errors import reason_and_file
 from farmd.base.files.handles import scoped
 from farmd.base.privacy import private
 from farmd.host import shell
-from farmd.host.landlock import restrict_writes as restrict_writes
+from farmd.host.landlock import restrict_writes
 
 _T = TypeVar("_T")
 

@@ -22,7 +22,7 @@ from pathlib import Path
 from farmd.base.clock import boot_ns
 from farmd.base.errors import reason_and_file
 from farmd.base.net.codec import to_json
-from farmd.sync.sandbox import restrict_writes
+from farmd.host.landlock import restrict_writes
 from farmd.uploads import kept, syncthing
 from farmd.uploads.announcer import ChangeAnnouncer, FolderReplaced
 from farmd.uploads.folder import OwnedFolder, prepare

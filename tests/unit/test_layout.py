@@ -64,7 +64,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     | {"mirror.connection", "mirror.datapath", "mirror.activitylog", "mirror.resync", "registers", "sandbox"},
     "sandbox": COMMON | {"host", "checks", "mirror.connection", "mirror.datapath"},
     "uploads.names": COMMON,
-    "uploads": COMMON | {"sync", "uploads.names"},
+    "uploads": COMMON | {"host", "sync", "uploads.names"},
     "apps": COMMON | {"host", "uploads.names"},
     "compose": COMMON | {"host"},
     "libvirt": COMMON | {"filter"},
