@@ -117,6 +117,7 @@ COMMANDS = {
     "module backup": Listed("module.backup", "postgresql", "module"),
     "module restore": Listed("module.backup", "postgresql", "module"),
     "module undelete": Listed("module.undelete", "shop --since 2h", "module"),
+    "module confirm": Listed("module.undelete", "shop", "module"),
     "module edit": Listed("module.authoring", "nginx", "module"),
     "module change": Listed("module.change", "postgresql --add-directory /srv/tablespace", "module"),
     "module new": Listed("module.authoring", "shop"),

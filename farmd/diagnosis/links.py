@@ -159,7 +159,7 @@ LINKS = (
     CausalLink(codes(sync.SYNC_PEER_SILENT, sync.SYNC_PEER_BEHIND), WITHOUT_LEASE | _OLD_FILES),
     CausalLink(codes(sync.SYNC_UNCONFIRMED), WITHOUT_LEASE | codes(sync.SYNC_AGENT_DOWN)),
     CausalLink(codes(upload_folders.UPLOADS_BEHIND), WITHOUT_LEASE | codes(
-        upload_folders.UPLOADS_HALTED, upload_folders.UPLOADS_DISK_FULL
+        upload_folders.UPLOADS_HALTED, upload_folders.UPLOADS_DISK_FULL, upload_folders.UPLOADS_DELETION_HELD
     )),
     # Mirrors
     CausalLink(_PEER_MISSED, codes(members.NODE_FAILED), is_repetition=True),

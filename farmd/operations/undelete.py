@@ -13,8 +13,9 @@ from farmd.base.phrases import counted, duration
 from farmd.base.terminal import printable_line
 from farmd.config.app.values import release_folder
 from farmd.config.upload_folders import UploadFolder
-from farmd.findings.catalogue.upload_folders import NO_SUCH_UPLOAD_FOLDER, UNDELETE_FAILED
+from farmd.findings.catalogue.upload_folders import NO_HELD_DELETION, NO_SUCH_UPLOAD_FOLDER, UNDELETE_FAILED
 from farmd.model.upload_folders import KeptFile
+from farmd.operations import held_deletions
 from farmd.operations.clients import Clients
 from farmd.operations.module_change import nodes_of
 from farmd.operations.operator import Operator
@@ -27,10 +28,13 @@ _FILES_A_CALL = 500
 
 @dataclass(frozen=True, slots=True)
 class UndeleteOrder:
-    """The files to bring back: those of a module, or below a path, that were set aside in the last `within_s`."""
+    """The files to bring back: those of a module, or below a path, that were set aside in the last `within_s`.
+
+    For a whole folder, those of a held deletion come back, too. Without `within_s`, only they do.
+    """
 
     target: str
-    within_s: float
+    within_s: float | None
     with_overwritten: bool = False
     is_dry_run: bool = False
 
@@ -39,33 +43,50 @@ def undelete(
     cluster: Clients, folders: Sequence[UploadFolder], order: UndeleteOrder, operator: Operator
 ) -> Steps[None]:
     """Carry out `order` in the cluster's upload `folders`. Raises FarmError."""
-    places = _places(folders, order.target)
-    since = int(datetime.fromisoformat(cluster.client().status().generated_at).timestamp() - order.within_s)
+    places = upload_places(folders, order.target)
+    holds = yield from held_deletions.find_holds(cluster, whole_folders(places))
+    if order.within_s is None and not holds:
+        raise NO_HELD_DELETION.error(path=printable_line(order.target))
     plans = {}
-    for path, below in places.items():
-        kept = yield from _kept_by_node(cluster, path, below, since)
-        oldest = [(node, file) for node, file in oldest_versions(kept) if not file["is_same"]]
-        plans[path] = [(node, file) for node, file in oldest if file["is_missing"] or order.with_overwritten]
-        if overwritten := len(oldest) - len(plans[path]):
-            text = f"{path} also has older versions of {counted(overwritten, 'file')}: --overwritten brings those back"
-            yield Progress("plan", text, kind="remark")
+    if order.within_s is not None:
+        plans = yield from _plan(cluster, places, order.within_s, with_overwritten=order.with_overwritten)
     names = [f"{path}/{file['name']}" for path, plan in plans.items() for _, file in plan]
-    if not names:
-        yield done(
-            printable_line(f"no file of {order.target} that was deleted in the last {duration(order.within_s)} is kept")
-        )
+    if not (names or holds):
+        within = duration(order.within_s or 0)
+        yield done(printable_line(f"no file of {order.target} that was deleted in the last {within} is kept"))
         return
     shown = names if order.is_dry_run else names[:_SHOWN]
     more = [f"and {len(names) - len(shown)} more"] if len(names) > len(shown) else []
-    yield Progress("plan", "\n".join([*map(printable_line, shown), *more]), kind="result")
+    held = [f"the {counted(hold.files, 'file')} of {hold.path} that {hold.node} lacks" for hold in holds]
+    yield Progress("plan", "\n".join([*map(printable_line, shown), *more, *held]), kind="result")
     if order.is_dry_run:
         yield done("nothing was changed")
         return
     if not operator.yes:
-        operator.agree(f"Bring {counted(len(names), 'file')} back on all nodes?")
+        operator.agree(f"Bring {counted(len(names) + sum(hold.files for hold in holds), 'file')} back on all nodes?")
     for path, plan in plans.items():
         yield from _bring_back(cluster, path, plan)
-    yield done(f"brought back {counted(len(names), 'file')}")
+    for hold in holds:
+        yield from held_deletions.refill(cluster, hold)
+    outcomes = [f"brought back {counted(len(names), 'file')}"] if names else []
+    outcomes += [f"{hold.node} fetches {counted(hold.files, 'file')}, and then gets clients again" for hold in holds]
+    yield done("; ".join(outcomes))
+
+
+def _plan(
+    cluster: Clients, places: Mapping[str, str], within_s: float, *, with_overwritten: bool
+) -> Steps[dict[str, list[tuple[str, KeptFile]]]]:
+    """Return for each upload folder of `places` the kept files to bring back, with their nodes. Raises FarmError."""
+    since = int(datetime.fromisoformat(cluster.client().status().generated_at).timestamp() - within_s)
+    plans = {}
+    for path, below in places.items():
+        kept = yield from _kept_by_node(cluster, path, below, since)
+        oldest = [(node, file) for node, file in oldest_versions(kept) if not file["is_same"]]
+        plans[path] = [(node, file) for node, file in oldest if file["is_missing"] or with_overwritten]
+        if overwritten := len(oldest) - len(plans[path]):
+            text = f"{path} also has older versions of {counted(overwritten, 'file')}: --overwritten brings those back"
+            yield Progress("plan", text, kind="remark")
+    return plans
 
 
 def oldest_versions(kept: Mapping[str, Sequence[KeptFile]]) -> list[tuple[str, KeptFile]]:
@@ -81,7 +102,7 @@ def oldest_versions(kept: Mapping[str, Sequence[KeptFile]]) -> list[tuple[str, K
     return [oldest[name] for name in sorted(oldest)]
 
 
-def _places(folders: Sequence[UploadFolder], target: str) -> dict[str, str]:
+def upload_places(folders: Sequence[UploadFolder], target: str) -> dict[str, str]:
     """Return the upload folders that the module or path `target` means, each with a name in it. Raises NotFound."""
     places = {str(folder.path): "" for folder in folders if folder.module == target}
     path = Path(target).absolute()
@@ -93,6 +114,11 @@ def _places(folders: Sequence[UploadFolder], target: str) -> dict[str, str]:
         known = [str(folder.path) for folder in folders]
         raise NO_SUCH_UPLOAD_FOLDER.error(path=printable_line(target), known=known, none=not known)
     return places
+
+
+def whole_folders(places: Mapping[str, str]) -> list[str]:
+    """Return those upload folders of `places` that are meant as a whole."""
+    return [path for path, below in places.items() if below in ("", ".")]
 
 
 def _kept_by_node(cluster: Clients, path: str, below: str, since: int) -> Steps[dict[str, list[KeptFile]]]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import os
 import struct
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
@@ -76,16 +77,24 @@ class TreeWatch:
             return False
         return True
 
-    def take(self) -> Changes:
-        """Return the names that inotify has reported since the last call, including excluded ones."""
+    def take(self, skips_rename: Callable[[str, str], bool] | None = None) -> Changes:
+        """Return the names that inotify has reported since the last call, including excluded ones.
+
+        `skips_rename` gets the old and the new name of a renamed entry, and says whether the new name is no change.
+        """
         changes: Changes = {}
         moved = set()
+        moved_from = ""
         for number, mask, entry in self._events():
+            old_name, moved_from = moved_from, ""
             self.has_missed |= bool(mask & _OVERFLOW)
             if mask & _IGNORED:
                 self._names.pop(number, None)
             elif (folder := self._names.get(number)) is not None and mask & _EVENTS:
                 name = trees.joined(folder, entry) if entry else folder
+                if skips_rename and old_name and mask & _MOVED_TO and skips_rename(old_name, name):
+                    continue
+                moved_from = name if mask & _MOVED_FROM else ""
                 if not entry or (mask & _ATTRIB and mask & _IS_DIRECTORY):
                     changes.setdefault(name, ChangeKind.PERMISSIONS)
                 else:

@@ -4,6 +4,8 @@
 python -m farmd.uploads run < SETTINGS             the unit's main process
 python -m farmd.uploads kept SETTINGS REQUEST      prints `KeptFilesData`; the file REQUEST has the arguments in JSON
 python -m farmd.uploads undelete SETTINGS REQUEST  prints `UndeletedData`
+python -m farmd.uploads confirm SETTINGS REQUEST   lets a held deletion of so many `files` go on
+python -m farmd.uploads refill SETTINGS REQUEST    ends a hold by getting the files from the other nodes
 python -m farmd.uploads forget SETTINGS            when the folder is no upload folder any more
 """
 
@@ -17,6 +19,7 @@ from farmd.base.errors import reason_and_file
 from farmd.base.net.codec import from_json
 from farmd.uploads import folder, kept
 from farmd.uploads.agent import UploadAgent
+from farmd.uploads.hold import DeletionHold
 from farmd.uploads.records import AgentSettings
 from farmd.uploads.syncthing import Syncthing
 
@@ -37,6 +40,10 @@ def main(command: str, settings_file: str = "", request_file: str = "") -> str |
     owned.become_owner()
     if command == "kept":
         json.dump(kept.list_kept(owned.path, **request), sys.stdout)
+    elif command == "confirm":
+        DeletionHold(owned.syncthing_home).confirm(request["files"])
+    elif command == "refill":
+        owned.order_refill()
     else:
         last_mode = Syncthing(settings, owned.syncthing_home).last_mode
         json.dump(kept.bring_back(owned.path, request["versions"], last_mode), sys.stdout)

@@ -2,8 +2,8 @@
 """The main process of the unit `farm-uploads@ID`: runs Syncthing for one upload folder.
 
 It prepares the folder as root (`folder`), and then is the folder's owner. One thread tells Syncthing of changes
-(`announcer`), and another writes the status that farmd reads (`progress`). If the folder is replaced, the agent ends,
-and systemd starts the next.
+(`announcer`), and another writes the status that farmd reads (`progress`). If the folder is replaced, or a `hold`
+begins or ends, the agent ends, and systemd starts the next.
 """
 
 from __future__ import annotations
@@ -15,9 +15,11 @@ import signal
 import sys
 import threading
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
+from typing import TypeVar
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import reason_and_file
@@ -25,13 +27,21 @@ from farmd.base.net.codec import to_json
 from farmd.host.landlock import restrict_writes
 from farmd.uploads import kept, syncthing
 from farmd.uploads.announcer import ChangeAnnouncer, FolderReplaced
+from farmd.uploads.deletions import DeletionGuard, MostFilesMissing, RecentDeletions, is_most
 from farmd.uploads.folder import OwnedFolder, prepare
+from farmd.uploads.hold import DeletionHold
+from farmd.uploads.index import FolderIndex
 from farmd.uploads.progress import SHOWN_NAMES, SyncProgress
 from farmd.uploads.records import AgentSettings, AgentState, CopyStatus, Halted
 
 _STATUS_S, _STARTING_STATUS_S = 1.0, 0.2
 _FAILED_S = 15.0
 _EXPIRY_S = 3600.0
+_T = TypeVar("_T")
+
+
+class _SyncthingEnded(Exception):
+    """Syncthing has ended by itself."""
 
 
 class UploadAgent:
@@ -42,6 +52,8 @@ class UploadAgent:
         # Opened as root: the folder's owner must not be able to tell farmd anything.
         self._status_fd = os.open(settings.status_file, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
         self._status = CopyStatus(settings.digest, 0.0, AgentState.STARTING)
+        self._hold: DeletionHold | None = None
+        self._has_failures = False
 
     def run(self) -> str:
         """Run Syncthing until SIGTERM raises SystemExit, or return why the next agent must start. Raises OSError."""
@@ -53,27 +65,52 @@ class UploadAgent:
         program = syncthing.Syncthing(self._settings, folder.syncthing_home)
         record = folder.record
         self._status = replace(self._status, device=program.make_key(), owner=record.owner, kept_in=record.kept_in)
+        self._hold = hold = DeletionHold(folder.syncthing_home)
         self._write(self._status)
-        announcer = ChangeAnnouncer(folder, program.scan)
         try:
-            program.start(folder.path)
-            threading.Thread(target=self._keep_reporting, args=(folder, program, announcer), daemon=True).start()
-            threading.Thread(target=_keep_expiring, daemon=True).start()
-            while not (program.has_ended or program.is_ready) and folder.is_same():
-                try:
-                    program.connect_after_scan()
-                except OSError:  # It does not listen yet.
-                    time.sleep(_STARTING_STATUS_S)
-            while not program.has_ended:
-                announcer.step()
+            return self._exchange(folder, program, hold)
+        except _SyncthingEnded:
             return "Syncthing has ended"
+        except MostFilesMissing as loss:
+            hold.begin(loss.missing)
+            return f"{self._settings.path}: {loss}, and the other nodes keep them until a person decides"
         except FolderReplaced as change:
+            self._status = replace(self._status, state=AgentState.FAILED, cause=f"it {change}")
             return f"{self._settings.path} {change}: nothing is deleted on the other nodes"
         finally:
             signal.signal(signal.SIGTERM, signal.SIG_IGN)
+            self._write(self._status)  # The clients leave now, and not only when the next agent runs.
             program.stop()
-            with suppress(OSError):  # On a full disk.
-                folder.note_last_arrivals()
+
+    def _exchange(self, folder: OwnedFolder, program: syncthing.Syncthing, hold: DeletionHold) -> str:
+        """Start Syncthing, and tell it of changes. Return why it must start anew, or raise what `run` catches."""
+        confirmed = hold.confirmed_count()
+        is_held = hold.missing is not None and confirmed is None
+        index = FolderIndex(folder.path, program)
+        recent = RecentDeletions(folder.syncthing_home / "deletions.json")
+        guard = DeletionGuard(index, recent, is_on=bool(self._settings.peers) and not is_held)
+        announcer = ChangeAnnouncer(folder, index, guard)
+        program.start(folder.path, is_sending=not is_held)
+        threading.Thread(target=self._keep_reporting, args=(folder, program, announcer), daemon=True).start()
+        threading.Thread(target=_keep_expiring, daemon=True).start()
+        expected_files = _repeat(lambda: guard.admit_start(confirmed), folder, program)
+        _repeat(announcer.scan_all, folder, program)
+        if is_most(expected_files - _repeat(index.file_count, folder, program), expected_files):
+            folder.order_refill()  # The index has these deletions already, so no peer may ever see it.
+            raise FolderReplaced("has lost most of its files during the first scan")
+        if not is_held:
+            hold.end()
+        _repeat(program.connect, folder, program)
+        while not program.has_ended:
+            announcer.step()
+            if is_held and (folder.wants_refill() or hold.confirmed_count() is not None):
+                return f"{self._settings.path}: the held deletion is settled"
+            with suppress(OSError):  # The status has Syncthing's error.
+                hold.count_again(index, program)
+                if self._has_failures:
+                    self._has_failures = False
+                    announcer.make_way_for_long_names()
+        raise _SyncthingEnded
 
     def _await_folder(self) -> OwnedFolder:
         """Return the prepared folder. Until that is possible, the status says why not."""
@@ -107,21 +144,34 @@ class UploadAgent:
                     is_unwatched=announcer.is_blind,
                 )
                 status = progress.read(status)
-            self._write(status)
+            self._write(self._status if self._status.state.is_halted else status)
+            self._has_failures = bool(status.failures)
             if status.state is not AgentState.FAILED:
                 worked_s = time.monotonic()
             elif time.monotonic() - worked_s > _FAILED_S:  # Without timed scans, Syncthing would not try again.
                 os.kill(os.getpid(), signal.SIGTERM)
             if status.state is AgentState.RUNNING:
                 with suppress(OSError):  # On a full disk.
-                    folder.note_file_count(status.files)
                     program.flush_index()
             time.sleep(_STARTING_STATUS_S if status.state is AgentState.STARTING else _STATUS_S)
 
     def _write(self, status: CopyStatus) -> None:
         """Overwrite the status file with `status`. Its first line counts, and a reader may find that torn."""
-        text = json.dumps(to_json(replace(status, at_s=status.at_s or boot_ns() / 1e9)))
+        held = self._hold.missing if self._hold else None
+        text = json.dumps(to_json(replace(status, at_s=status.at_s or boot_ns() / 1e9, held=held)))
         os.pwrite(self._status_fd, f"{text}\n".encode(), 0)
+
+
+def _repeat(call: Callable[[], _T], folder: OwnedFolder, program: syncthing.Syncthing) -> _T:
+    """Return the result of `call` as soon as Syncthing answers it. Raises _SyncthingEnded and FolderReplaced."""
+    while not program.has_ended:
+        if not folder.is_same():
+            raise FolderReplaced("is gone, or has another owner")
+        try:
+            return call()
+        except OSError:  # It does not listen yet.
+            time.sleep(_STARTING_STATUS_S)
+    raise _SyncthingEnded
 
 
 def _keep_expiring() -> None:

@@ -12,29 +12,40 @@ import re
 import select
 import stat
 import time
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections import Counter
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 
 from farmd.base.files.handles import scoped
 from farmd.sync import trees
-from farmd.sync.changes import ChangeKind, is_within, parent_of
+from farmd.sync.changes import ChangeKind, Changes, above, is_within, parent_of
 from farmd.sync.watch import TreeWatch
 from farmd.uploads import kept
-from farmd.uploads.folder import MANY_FILES, OwnedFolder
-from farmd.uploads.names import CONFLICT_MARK, IGNORE_FILE, KEPT_FOLDER, OWN_PATTERNS, TEMPORARY_PREFIX
+from farmd.uploads.deletions import MANY_FILES, DeletionGuard
+from farmd.uploads.folder import OwnedFolder
+from farmd.uploads.index import FolderIndex
+from farmd.uploads.names import (
+    CONFLICT_MARK,
+    COUNTING_FILE,
+    IGNORE_FILE,
+    KEPT_FOLDER,
+    MARKER,
+    OWN_PATTERNS,
+    TEMPORARY_PREFIX,
+)
 
 _GATHER_S = 0.005
 """The pause after an event, in which a new file gets its writer, or its last name."""
 _OPEN_POLL_S, _IDLE_POLL_S = 0.05, 1.0
 _AGAIN_S = 0.25
 _BLIND_SCAN_S = 30.0
-_DELETION_QUIET_S, _DELETION_MOST_S = 1.0, 30.0
-"""Deletions wait a moment, and a wave of them until it has ended. By then it is plain whether all is going."""
 _ABSENT_S = 2.0
 """A deployment moves the folder away for a moment, if it exchanges a directory above it."""
 _RECENT_S = 3600.0
 _LONG_OPEN_S = 300.0
 _NAMES_A_SCAN = 200
+_MOST_SHIELDED = 100
+"""Syncthing tries each ignored name on each file that it scans."""
 
 
 class FolderReplaced(Exception):
@@ -42,23 +53,35 @@ class FolderReplaced(Exception):
 
 
 class ChangeAnnouncer:
-    """Watches an upload folder, and passes the changed names to `scan`, which raises OSError if it must be repeated."""
+    """Watches an upload folder, and has Syncthing scan the changed names: at once, or when the guard lets it."""
 
-    def __init__(self, folder: OwnedFolder, scan: Callable[[Sequence[str]], None]) -> None:
-        """Begin to watch, and prepare the folder for the scan with which Syncthing starts. Raises OSError."""
+    def __init__(self, folder: OwnedFolder, index: FolderIndex, guard: DeletionGuard) -> None:
+        """Begin to watch, and keep Syncthing from scanning until `scan_all`. Raises OSError."""
         self._folder = folder
         self._root = folder.path
-        self._scan = scan
-        self._changed: set[str] = set()
-        self._deleted: set[str] = set()
-        self._first_deletion_s = self._last_deletion_s = 0.0
+        self._index = index
+        self._guard = guard
+        self._events: Changes = {}
+        self._ready: set[str] = set()
+        self._most_files: Counter[str] = Counter()
+        """Has each directory that Syncthing may know, with at least the number of the files below it."""
+        self._gone_directories: Counter[str] = Counter()
+        """The larger directories whose deletion waits, with their `_most_files`."""
+        self._set_aside: set[str] = set()
+        """The files whose absence is no deletion."""
+        self._newly_gone: Counter[str] = Counter()
         self._open_since_s: dict[str, float] = {}
         self._ignored: set[str] | None = None
         self._seen_s = self._scanned_s = time.monotonic()
         self._watch = TreeWatch(self._root, OWN_PATTERNS)
         self._examine_tree("")
         self._flush([""])
-        self._ignore_open_files()
+        self._write_ignore_file(f"{ignore_text(())}#include {COUNTING_FILE}\n")
+
+    def scan_all(self) -> None:
+        """Have Syncthing scan the whole folder for the first time. Raises OSError."""
+        self._update_ignored()
+        self._index.scan([""])
 
     @property
     def is_blind(self) -> bool:
@@ -71,8 +94,8 @@ class ChangeAnnouncer:
         return sorted(name for name, since_s in self._open_since_s.copy().items() if now_s - since_s > _LONG_OPEN_S)
 
     def step(self) -> None:
-        """Wait up to a second for changes, and announce those that are due. Raises FolderReplaced."""
-        timeout_s = _OPEN_POLL_S if self._open_since_s or self._deleted else _IDLE_POLL_S
+        """Wait up to a second for changes, and announce the due ones. Raises FolderReplaced, MostFilesMissing."""
+        timeout_s = _OPEN_POLL_S if self._open_since_s or self._guard.is_waiting else _IDLE_POLL_S
         if select.select([] if self.is_blind else [self._watch], [], [], timeout_s)[0]:
             time.sleep(_GATHER_S)
         now_s = time.monotonic()
@@ -87,68 +110,163 @@ class ChangeAnnouncer:
             time.sleep(_AGAIN_S)
         self._seen_s = time.monotonic()
 
+    def make_way_for_long_names(self) -> None:
+        """Set aside the outdated files that Syncthing cannot, so that its next try succeeds. Raises OSError."""
+        for name in filter(kept.is_too_long, self._index.failed_names()):
+            with suppress(OSError):
+                if name not in self._open_since_s and self._index.is_outdated(name):
+                    kept.keep_version(self._root, name, time.time())
+                    self._set_aside.add(name)
+
     def _announce(self, now_s: float) -> None:
         """Take the watch's events, and have Syncthing scan the names that are ready. Raises OSError."""
-        self._changed.update(filter(None, self._watch.take()))
+        self._take_events(now_s)
+        if self._ready:
+            self._guard.note_arrivals(self._ready)
+            self._scan_ready(may_delete=False)
+        # After the scan, in which Syncthing finds that a directory was only renamed.
+        for name, most_files in self._newly_gone.most_common(_MOST_SHIELDED):
+            if self._index.directory_mode(name) is not None:  # Else a peer has deleted it.
+                self._gone_directories[name] = most_files
+        self._newly_gone.clear()
+        with suppress(OSError):  # On a full disk, deletions matter most.
+            self._update_ignored()
+        if due := self._guard.take_due(now_s):
+            self._gone_directories.clear()
+            for name in due:
+                if name in self._most_files and not trees.is_directory(self._root, name):
+                    del self._most_files[name]
+            self._ready = {name for name in due if name not in self._open_since_s}
+            self._scan_ready(may_delete=True)
+
+    def _take_events(self, now_s: float) -> None:
+        """Sort the names that have changed: ready, open, or for the guard. Raises OSError, and loses none then."""
+        for name, kind in self._watch.take(self._note_fetched).items():
+            if name and self._events.get(name) is not ChangeKind.CHANGED:
+                self._events[name] = kind
         if self._watch.has_missed or (self.is_blind and now_s - self._scanned_s > _BLIND_SCAN_S):
             self._watch.close()
             self._watch, self._scanned_s = TreeWatch(self._root, OWN_PATTERNS), now_s
-            self._changed.add("")
-        ready = [name for name in {*self._changed, *self._open_since_s} if self._examine(name, now_s)]
-        self._changed = set(ready)
-        is_wave = len(self._deleted) >= MANY_FILES and now_s - self._last_deletion_s < _DELETION_QUIET_S
-        if now_s - self._first_deletion_s > (_DELETION_MOST_S if is_wave else _DELETION_QUIET_S):
-            self._changed |= self._deleted
-            self._deleted.clear()
-        if not self._changed:
-            return
-        if self._folder.is_emptied():
-            raise FolderReplaced("has lost all of its files")
-        names = sorted(name for name in self._changed if not (name and is_within(parent_of(name), self._changed)))
-        self._flush(self._changed)
-        self._ignore_open_files()
-        for start in range(0, len(names), _NAMES_A_SCAN):
-            self._scan(names[start : start + _NAMES_A_SCAN])
-        self._changed.clear()
+            self._events[""] = ChangeKind.PERMISSIONS
+        # A failed scan has left these. They may have gone since.
+        self._events = dict.fromkeys([*self._ready, *self._open_since_s], ChangeKind.PERMISSIONS) | self._events
+        self._ready.clear()
+        while self._events:  # A directory may add its entries.
+            for name, kind in list(self._events.items()):
+                if not trees.is_excluded(OWN_PATTERNS, name):
+                    self._examine(name, kind, now_s)
+                del self._events[name]
 
-    def _examine(self, name: str, now_s: float) -> bool:
-        """Return whether the changed `name` can be announced now. If not, note that it is open or deleted."""
-        if trees.is_excluded(OWN_PATTERNS, name):
-            return False
+    def _scan_ready(self, *, may_delete: bool) -> None:
+        names = sorted(name for name in self._ready if not (name and is_within(parent_of(name), self._ready)))
+        self._flush(self._ready)
+        self._update_ignored()
+        for start in range(0, len(names), _NAMES_A_SCAN):
+            batch = names[start : start + _NAMES_A_SCAN]
+            if len(names) >= MANY_FILES and not may_delete:
+                # A scan waits until Syncthing has fetched all it lacks. What goes meanwhile is for the guard.
+                self._index.scan([MARKER])
+                batch = [name for name in batch if os.path.lexists(self._root / name)]
+            if batch:
+                self._index.scan(batch)
+        self._ready.clear()
+
+    def _examine(self, name: str, kind: ChangeKind, now_s: float) -> None:
+        """Note that the changed `name` is ready or open, or give it to the guard if its scan may delete files."""
         open_since_s = self._open_since_s.pop(name, now_s)
         try:
             mode = os.lstat(self._root / name).st_mode
         except (FileNotFoundError, NotADirectoryError):
-            self._first_deletion_s = self._first_deletion_s if self._deleted else now_s
-            self._last_deletion_s = now_s
-            self._deleted.add(name)
-            return False
+            if name in self._set_aside:
+                self._set_aside.remove(name)
+                return
+            self._guard.add(name, self._most_files.get(name, 1), now_s, is_gone=True)
+            if self._most_files[name] >= MANY_FILES:
+                self._newly_gone[name] = self._most_files[name]
+            return
         except OSError:  # Syncthing reports it.
-            return True
-        self._deleted.discard(name)
+            self._ready.add(name)
+            return
+        self._gone_directories.pop(name, 0)
+        self._set_aside.discard(name)
+        is_known_directory, is_replaced = name in self._most_files, kind is ChangeKind.CHANGED
+        is_same_directory = stat.S_ISDIR(mode) and not (is_known_directory and is_replaced)
+        if name and is_same_directory and self._index.directory_mode(name) == mode & 0o777:
+            if not is_known_directory:
+                self._enter_peers_directory(name)
+            return
+        if is_known_directory:
+            self._guard.add(name, self._most_files[name], now_s, is_gone=is_replaced)
         if stat.S_ISDIR(mode):
             with suppress(PermissionError):
                 self._watch.add(name)
-            self._examine_tree(name)
+            closed_files = self._examine_tree(name)
+            if not is_known_directory:
+                self._ready.add(name)
+            elif is_replaced:  # Its new files need not wait for the deletion of its old ones.
+                self._ready.update(closed_files)
         elif stat.S_ISREG(mode) and _is_being_written(f"{self._root}/{name}"):
             self._open_since_s[name] = open_since_s
-            return False
         elif CONFLICT_MARK in name:
             kept.set_conflict_aside(self._root, name)
-            return False
-        return True
+        elif not is_known_directory:
+            self._ready.add(name)
+            self._most_files.update(above(name))
 
-    def _examine_tree(self, top: str) -> None:
-        """Note the files below the directory `top` that are being written, and set the losers of conflicts aside."""
+    def _note_fetched(self, old_name: str, name: str) -> bool:
+        """Return whether this rename is Syncthing's, of a peer's file.
+
+        That needs no scan, which would wait behind the fetching, and then find what was deleted meanwhile.
+        """
+        is_fetched = old_name == trees.joined(parent_of(name), f"{TEMPORARY_PREFIX}{os.path.basename(name)}.tmp")
+        if is_fetched:
+            self._most_files.update(above(name))
+        return is_fetched
+
+    def _enter_peers_directory(self, name: str) -> None:
+        """Watch a directory that Syncthing has made, and look at what else it holds by now."""
+        self._most_files[name] = 0
+        with suppress(OSError):
+            self._watch.add(name)
+            self._most_files.update(dict.fromkeys([name, *above(name)], len(os.listdir(self._root / name))))
+            for entry in self._index.unknown_entries(name):
+                self._events.setdefault(entry, ChangeKind.PERMISSIONS)
+
+    def _examine_tree(self, top: str) -> list[str]:
+        """Count the files below the directory `top`, note the open ones, and set the losers of conflicts aside.
+
+        Return the other files.
+        """
         recent_s = time.time() - _RECENT_S
+        closed_files = []
+        files_in = {top: 0}
         for name, entry in trees.walk(self._root, top, OWN_PATTERNS):
             with suppress(OSError):
-                if not entry.is_file(follow_symlinks=False) or trees.is_excluded(OWN_PATTERNS, name):
+                if trees.is_excluded(OWN_PATTERNS, name):
                     continue
-                if entry.stat().st_ctime > recent_s and _is_being_written(entry.path):
+                if entry.is_dir(follow_symlinks=False):
+                    files_in[name] = 0
+                    continue
+                files_in[parent_of(name)] += 1
+                is_recent = entry.is_file(follow_symlinks=False) and entry.stat().st_ctime > recent_s
+                if is_recent and _is_being_written(entry.path):
                     self._open_since_s.setdefault(name, time.monotonic())
                 elif CONFLICT_MARK in name:
                     kept.set_conflict_aside(self._root, name)
+                else:
+                    closed_files.append(name)
+        self._note_directories(top, files_in)
+        return closed_files
+
+    def _note_directories(self, top: str, files_in: dict[str, int]) -> None:
+        """Raise `_most_files` by `files_in`: the number of files in each directory of the tree `top`, parents first."""
+        for name in reversed(files_in):
+            if name != top:
+                files_in[parent_of(name)] += files_in[name]
+        growth = max(0, files_in[top] - self._most_files[top])
+        self._most_files.update(dict.fromkeys(above(top), growth))
+        for name, count in files_in.items():
+            self._most_files[name] = max(count, self._most_files[name])
 
     def _flush(self, names: Collection[str]) -> None:
         """Make the changes of `names` durable.
@@ -161,24 +279,29 @@ class ChangeAnnouncer:
         except OSError:  # Such as another user's file.
             trees.flush_all(self._root)
 
-    def _ignore_open_files(self) -> None:
-        """Have Syncthing skip the files that are being written. It scans a whole directory that is new to it."""
-        file = self._root / IGNORE_FILE
-        if self._ignored == self._open_since_s.keys() and file.exists():
-            return
+    def _update_ignored(self) -> None:
+        """Have Syncthing skip the files that are being written, and the directories whose deletion waits.
+
+        It scans a whole directory that is new to it, or that it has to make for a peer's file.
+        """
+        names = {*self._open_since_s, *dict(self._gone_directories.most_common(_MOST_SHIELDED))}
+        if names != self._ignored or not (self._root / IGNORE_FILE).exists():
+            self._write_ignore_file(ignore_text(names))
+            self._ignored = names
+
+    def _write_ignore_file(self, text: str) -> None:
         draft = self._root / f"{TEMPORARY_PREFIX}{IGNORE_FILE}.tmp"
         draft.unlink(missing_ok=True)
-        draft.write_bytes(os.fsencode(ignore_text(self._open_since_s)))
+        draft.write_bytes(os.fsencode(text))
         os.utime(draft, ns=(time.time_ns(),) * 2)  # Syncthing goes by the time, and the kernel's own is coarse.
-        draft.replace(file)
-        self._ignored = set(self._open_since_s)
+        draft.replace(self._root / IGNORE_FILE)
 
 
-def ignore_text(open_files: Iterable[str]) -> str:
-    """Return the text of Syncthing's ignore file, with the names of `open_files`."""
+def ignore_text(names: Iterable[str]) -> str:
+    """Return the text of Syncthing's ignore file, with these `names` of the upload folder."""
     lines = ["// farmd writes this file.", f"/{KEPT_FOLDER}", "/lost+found", f"*{CONFLICT_MARK}*"]
     # A visitor chooses the name, and one bad pattern would stop the folder.
-    lines += ["/" + re.sub(r"[^\w./-]", "?", name) for name in sorted(open_files)]
+    lines += ["/" + re.sub(r"[^\w./-]", "?", name) for name in sorted(names)]
     return "\n".join([*lines, ""])
 
 

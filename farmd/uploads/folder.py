@@ -26,12 +26,9 @@ from farmd.base.files.mount_table import MountTable
 from farmd.base.files.owners import change_owners
 from farmd.base.net.codec import from_json, to_json
 from farmd.config.upload_folders import STACK_UPLOADS
-from farmd.sync import trees
-from farmd.uploads.names import IGNORE_FILE, KEPT_FOLDER, MARKER, OWN_PATTERNS, find_database
+from farmd.uploads.names import IGNORE_FILE, KEPT_FOLDER, MARKER, find_database
 from farmd.uploads.records import AgentSettings, AgentState, FolderOwner, Halted
 
-MANY_FILES = 20
-"""A folder that had so many files, and loses all at once, has met with a mistake."""
 _RECORD_FILE = "folder.json"
 _SYNCTHING_HOME = "syncthing"
 _AT_CWD, _NO_FOLLOW, _INODE_AND_BIRTH = -100, 0x100, 0x900
@@ -61,7 +58,7 @@ class OwnedFolder:
         self.path = Path(record.real_path)
         self.syncthing_home = Path(settings.home, _SYNCTHING_HOME)
         self.named_path = settings.path
-        self._filled_mark = self.syncthing_home / "filled"
+        self._refill_mark = self.syncthing_home / "refill"
 
     def is_same(self) -> bool:
         """Return whether the configured path still leads to this very folder, and its owner is the same."""
@@ -72,31 +69,13 @@ class OwnedFolder:
             return is_there and _identity(self.path) == self.record.identity
         return False
 
-    def note_file_count(self, files: int) -> None:
-        """Remember whether the index has `MANY_FILES`. Raises OSError."""
-        if files < MANY_FILES:
-            self._filled_mark.unlink(missing_ok=True)
-        elif not self._filled_mark.exists():
-            replace_file(self._filled_mark, b"")
+    def order_refill(self) -> None:
+        """Have the folder begin anew, so that it gets the files of the other nodes. Raises OSError."""
+        replace_file(self._refill_mark, b"")
 
-    def note_last_arrivals(self) -> None:
-        """Remember that the index has `MANY_FILES` if the folder has, after Syncthing has ended. Raises OSError."""
-        if self._has_files(MANY_FILES):
-            self.note_file_count(MANY_FILES)
-
-    def is_emptied(self) -> bool:
-        """Return whether the folder has no file left, although its index has many."""
-        return self._filled_mark.exists() and not self._has_files(1)
-
-    def _has_files(self, least_count: int) -> bool:
-        """Return whether the folder has `least_count` uploads or more."""
-        upload_count = 0
-        for name, entry in trees.walk(self.path, "", OWN_PATTERNS):
-            if not (entry.is_dir(follow_symlinks=False) or trees.is_excluded(OWN_PATTERNS, name)):
-                upload_count += 1
-                if upload_count == least_count:
-                    return True
-        return False
+    def wants_refill(self) -> bool:
+        """Return whether the folder is to begin anew."""
+        return self._refill_mark.exists()
 
     def become_owner(self) -> None:
         """Enter the folder for what is set aside, and give up all rights but those of the owner. Raises OSError."""
@@ -176,7 +155,7 @@ def _has_index(earlier: OwnedFolder) -> bool:
     """Return whether Syncthing's index describes the files that the folder of the `earlier` start has now."""
     with suppress(FileNotFoundError):
         is_same = _identity(real_path(Path(earlier.named_path))) == earlier.record.identity
-        return is_same and not earlier.is_emptied()
+        return is_same and not earlier.wants_refill()
     return False
 
 

@@ -56,7 +56,7 @@ class UploadGate:
         None stands for an agent or a peer that is silent.
         """
         self._device = self._device or (own.device if own else "")
-        if own and (own.state.is_halted or (self.is_open and own.device not in ("", self._device))):
+        if own and (own.state.is_halted or own.held or (self.is_open and own.device not in ("", self._device))):
             self.close(now_s)
         elif own is None or own.state is AgentState.STARTING:
             self.behind_since_s = self.behind_since_s or now_s

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The files that Syncthing has set aside: old versions in `kept`, and the losers of conflicts in `conflicts`.
 
-Both folders are in the working directory (`OwnedFolder.become_owner`). A version of `a/b.jpg` is `kept/a/b~TIME.jpg`.
+Both folders are in the working directory (`OwnedFolder.become_owner`). A version of `a/b.jpg` is `kept/a/b~TIME.jpg`,
+or `kept/~TIME/a/b.jpg` if its name would get too long.
 """
 
 from __future__ import annotations
@@ -24,6 +25,8 @@ KEPT, CONFLICTS = Path("kept"), Path("conflicts")
 _PAGE = 20_000
 _TIME = "%Y%m%d-%H%M%S"
 _VERSION = re.compile(r"(.*)~(\d{8}-\d{6})(\.[^./]*)?", re.DOTALL)
+_LONG_VERSION = re.compile(r"~(\d{8}-\d{6})/(.*)", re.DOTALL)
+_LONGEST_NAME_BYTES = 255 - len("~20270101-120000")
 _MOST_FAILURES = 5
 
 
@@ -32,6 +35,18 @@ def set_conflict_aside(root: Path, name: str) -> None:
     with suppress(OSError):  # Syncthing ignores it meanwhile, and the next start tries again.
         (CONFLICTS / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.move(root / name, CONFLICTS / name)
+
+
+def is_too_long(name: str) -> bool:
+    """Return whether Syncthing cannot keep a version of the file `name`, and so neither deletes nor replaces it."""
+    return len(os.fsencode(os.path.basename(name))) > _LONGEST_NAME_BYTES
+
+
+def keep_version(root: Path, name: str, now_s: float) -> None:
+    """Move the file `name` out of the upload folder `root`, as its version of `now_s`. Raises OSError."""
+    version = _version_path(name, int(now_s))
+    version.parent.mkdir(parents=True, exist_ok=True)
+    shutil.move(root / name, version)
 
 
 def conflict_names() -> list[str]:
@@ -102,16 +117,21 @@ def _size_and_time(path: Path) -> tuple[int, int] | None:
 def _versions() -> Iterator[tuple[str, int]]:
     """Yield the original name of each kept version, with the time when it was set aside."""
     for kept_name in _files_in(KEPT):
-        if match := _VERSION.fullmatch(kept_name):
-            with suppress(ValueError):
+        with suppress(ValueError):
+            if (match := _LONG_VERSION.fullmatch(kept_name)) and is_too_long(match[2]):
+                yield match[2], calendar.timegm(time.strptime(match[1], _TIME))
+            elif match := _VERSION.fullmatch(kept_name):
                 yield match[1] + (match[3] or ""), calendar.timegm(time.strptime(match[2], _TIME))
 
 
 def _version_path(name: str, kept_at_s: int) -> Path:
-    """Return where Syncthing keeps the version of `name` that it has set aside at `kept_at_s`."""
+    """Return the place of the version of `name` that was set aside at `kept_at_s`."""
+    kept_at = time.strftime(_TIME, time.gmtime(kept_at_s))
+    if is_too_long(name):
+        return KEPT / f"~{kept_at}" / name
     base = os.path.basename(name)
     suffix = base[base.rindex(".") :] if "." in base else ""
-    return KEPT / f"{name.removesuffix(suffix)}~{time.strftime(_TIME, time.gmtime(kept_at_s))}{suffix}"
+    return KEPT / f"{name.removesuffix(suffix)}~{kept_at}{suffix}"
 
 
 def _files_in(top: Path) -> Iterator[str]:

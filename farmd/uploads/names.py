@@ -15,6 +15,8 @@ MARKER = ".stfolder"
 IGNORE_FILE = ".stignore"
 KEPT_FOLDER = ".farm-kept"
 """At the top of a file system, this folder of root's holds what is set aside from the upload folders on it."""
+COUNTING_FILE = ".farmd-counts-the-files-before-the-first-scan"
+"""No such file exists. Syncthing scans and fetches nothing while its ignore file includes this one."""
 CONFLICT_MARK = ".sync-conflict-"
 TEMPORARY_PREFIX = ".syncthing."
 OWN_PATTERNS = (f"/{MARKER}", f"/{IGNORE_FILE}", f"/{KEPT_FOLDER}", "/lost+found", f"{TEMPORARY_PREFIX}*")

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
+from farmd.uploads.names import COUNTING_FILE
 from farmd.uploads.records import AgentSettings, AgentState, CopyStatus, PeerIndex
 from farmd.uploads.syncthing import Syncthing
 
@@ -36,7 +37,7 @@ class SyncProgress:
             is_complete = is_connected and not (completion["needItems"] or completion["needDeletes"])
             peers[device] = PeerIndex(completion["sequence"], is_complete and completion["sequence"] > 0, is_connected)
         folder = ask("db/status")
-        if folder.get("error"):
+        if folder.get("error") and COUNTING_FILE not in folder["error"]:
             return replace(status, state=AgentState.FAILED, cause=folder["error"])
         if not is_ready:
             return status

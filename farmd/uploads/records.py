@@ -109,6 +109,19 @@ class PeerIndex:
 
 
 @dataclass(frozen=True, slots=True)
+class MissingFiles:
+    """The uploads that the cluster has, and that have gone from this node's disk."""
+
+    count: int
+    files: int
+    """All that the cluster has."""
+    places: list[str] = field(default_factory=list)
+    """The directories that had most of them."""
+    deleted_before: int = 0
+    """So many more were deleted on all nodes in the hour before."""
+
+
+@dataclass(frozen=True, slots=True)
 class CopyStatus:
     """The status of this node's copy, which the agent writes each second. Times are those of CLOCK_BOOTTIME."""
 
@@ -140,6 +153,8 @@ class CopyStatus:
     disk_bytes: int = 0
     is_unwatched: bool = False
     """The kernel gives no inotify watches."""
+    held: MissingFiles | None = None
+    """The deletion that waits for a person."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -39,6 +39,10 @@ def troubles(
         is_stacks = own.state is AgentState.MISSING and folder.path.is_relative_to(STACK_UPLOADS)
         kind = findings.UPLOADS_NOT_IN_USE if is_stacks else _HALTS[own.state]
         yield kind(**about, unit=unit, cause=printable_line(own.cause), advice=install_advice("syncthing"))
+    if held := own.held:
+        places = _names([str(folder.path / place) for place in held.places])
+        counts = {"missing": held.count, "files": held.files, "deleted_before": held.deleted_before}
+        yield findings.UPLOADS_DELETION_HELD(**about, **counts, cause=places)
     # One per cent earlier than Syncthing, so that there is time to act.
     if own.free_bytes * 100 < own.disk_bytes * (LEAST_FREE_PERCENT + 1):
         free = in_bytes(own.free_bytes)

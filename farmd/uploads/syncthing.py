@@ -5,14 +5,16 @@ from __future__ import annotations
 
 import fcntl
 import http.client
+import itertools
 import json
 import os
 import secrets
 import shutil
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import closing, suppress
+from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
@@ -25,20 +27,23 @@ from farmd.base.files.durable import replace_file, sync_folder, sync_tree
 from farmd.base.files.handles import scoped
 from farmd.base.net.blocking_http import UnixHttpConnection
 from farmd.model.network.rules import at_port
-from farmd.uploads.names import MARKER
 from farmd.uploads.records import LEAST_FREE_PERCENT, AgentSettings
 
 PROGRAM = "syncthing"
 MOST_VERSIONS = 100
 _CALL_S = 30.0
 _STOP_S = 20.0
+_NO_DEVICE = "B" * 51 + "A"
+"""A device ID that nobody has. That device lacks every file."""
+_FILES_A_PAGE = 20_000
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _JOURNALS = (".log", "-wal")
 _GET_FLAGS, _SET_FLAGS, _SYNC_FLAG = 0x80086601, 0x40086602, 0x8
 """Of <linux/fs.h>."""
 
 _CONFIG = """\
 <configuration version="36">
-  <folder id="{share}" path={path} type="sendreceive" rescanIntervalS="0" fsWatcherEnabled="false"
+  <folder id="{share}" path={path} type="{kind}" rescanIntervalS="0" fsWatcherEnabled="false"
       autoNormalize="false">
     {members}
     <minDiskFree unit="%">{least_free}</minDiskFree>
@@ -94,7 +99,7 @@ def is_installed() -> bool:
     return shutil.which(PROGRAM) is not None
 
 
-def config_text(settings: AgentSettings, folder: Path, api_socket: Path, api_key: str) -> str:
+def config_text(settings: AgentSettings, folder: Path, api_socket: Path, api_key: str, *, is_sending: bool) -> str:
     """Return Syncthing's config.xml for the real path `folder`, in the format of 1.19, which later versions read."""
     devices = []
     for node, peer in settings.peers.items():
@@ -103,6 +108,7 @@ def config_text(settings: AgentSettings, folder: Path, api_socket: Path, api_key
     return _CONFIG.format(
         share=settings.share,
         path=quoteattr(str(folder)),
+        kind="sendreceive" if is_sending else "receiveonly",
         members="".join(f'<device id="{peer.device}"/>' for peer in settings.peers.values()),
         least_free=LEAST_FREE_PERCENT,
         most_versions=MOST_VERSIONS,
@@ -143,9 +149,12 @@ class Syncthing:
             replace_file(file, own.attrib["id"].encode())
         return file.read_text()
 
-    def start(self, folder: Path) -> None:
-        """Start Syncthing for `folder`. It keeps old versions below this process's working directory."""
-        text = config_text(self._settings, folder, self._socket, self._api_key_file.read_text())
+    def start(self, folder: Path, *, is_sending: bool = True) -> None:
+        """Start Syncthing for `folder`. It keeps old versions below this process's working directory.
+
+        Unless it `is_sending`, the peers ignore this node's changes.
+        """
+        text = config_text(self._settings, folder, self._socket, self._api_key_file.read_text(), is_sending=is_sending)
         replace_file(self._home / "config.xml", text.encode())
         argv = [PROGRAM, "serve", "--no-browser", f"--home={self._home}"]
         if self._unclean_mark.exists():
@@ -173,13 +182,12 @@ class Syncthing:
         except subprocess.TimeoutExpired:
             self._process.kill()
 
-    def connect_after_scan(self) -> None:
-        """Wait for the scan with which Syncthing starts, and then let it talk to its peers.
+    def connect(self) -> None:
+        """Let Syncthing talk to its peers. It must have scanned the whole folder.
 
         Else: 1. a power cut comes between a file's arrival and its record; 2. a peer deletes the file; 3. the index
         hears of that first, so the scan takes the file for a new upload, and brings it back.
         """
-        self.scan([MARKER])  # Any scan waits for the first.
         self.flush_index()
         self._call("POST", "system/resume", [], _CALL_S)
         self.is_ready = True
@@ -202,6 +210,19 @@ class Syncthing:
     def get(self, path: str, **query: str | int) -> Any:
         """Return the JSON answer to a GET of `path` below /rest, about the folder."""
         return json.loads(self._call("GET", path, list(query.items()), _CALL_S))
+
+    def cluster_files(self) -> Iterator[tuple[str, tuple[int, int]]]:
+        """Yield each file and link that the cluster has by the index, with its `fingerprint`.
+
+        `db/browse` would fail while a file has outlived its directory.
+        """
+        for page in itertools.count(1):
+            entries = self.get("db/remoteneed", device=_NO_DEVICE, page=page, perpage=_FILES_A_PAGE)["files"] or ()
+            for entry in entries:
+                if not entry["deleted"] and entry["type"] != "FILE_INFO_TYPE_DIRECTORY":
+                    yield entry["name"], fingerprint(entry["size"], entry["modified"])
+            if len(entries) < _FILES_A_PAGE:
+                return
 
     def last_mode(self, name: str) -> int | None:
         """Return the permissions that the directory `name` has had before its deletion; None if they are not known."""
@@ -230,6 +251,14 @@ class Syncthing:
     def _run(self, *arguments: str) -> str:
         """Run a short command of Syncthing, and return its output."""
         return programs.run([PROGRAM, *arguments], _CALL_S, environment=self._environment).checked()
+
+
+def fingerprint(size: int, time_text: str) -> tuple[int, int]:
+    """Return the size of a file in the index, and its time in microseconds."""
+    try:
+        return size, (datetime.fromisoformat(time_text) - _EPOCH) // timedelta(microseconds=1)
+    except ValueError:  # A file may have any year.
+        return size, 0
 
 
 def _sync_each_write(fd: int) -> None:

@@ -173,17 +173,75 @@ def test_one_command_brings_deleted_and_overwritten_files_back(lab):
     "mistake",
     [
         f"rm -r {FOLDER}",
-        f"rm -r {FOLDER}/*",
-        f"systemctl stop farmd 'farm-uploads@*'; find {FOLDER} -type f -delete; systemctl start farmd",
         f"cd {FOLDER}/..; cp -a media part; rm -r part/old; mv media /srv/whole; mv part media",
     ],
-    ids=["removed", "emptied", "emptied-unseen", "half-copied"],
+    ids=["removed", "half-copied"],
 )
 def test_a_folder_that_is_lost_on_one_node_is_filled_again(lab, mistake):
     before = wait_equal(lab)
     must(lab, "node3", mistake)
     Farm(lab).wait("node3 has its files again", lambda: listing(lab, "node3") == before, seconds=90)
     assert wait_equal(lab) == before
+
+
+def wait_held(lab, node, missing):
+    """Wait until `node` holds back the deletion of so many files, and has no clients. Return the problem."""
+    Farm(lab).wait("it is held", lambda: folder_status(lab, node)["held_files"] == missing, seconds=90)
+    Farm(lab).wait(f"{node} has no clients", lambda: not has_clients(lab, node))
+    Farm(lab).wait(
+        "it says so", lambda: wait_problem(lab, node, "uploads-deletion-held")["values"]["missing"] == missing
+    )
+    return Farm(lab).problems(node)["uploads-deletion-held"]
+
+
+def codes_for_client(lab, names):
+    gets = [f"http://{VIP}/media/{name}" for name in names]
+    curl = ["curl", "-s", "-w", "\\ncode %{http_code}\\n", *gets]
+    return re.findall(r"^code (\d+)$", lab.exec("client1", curl).stdout, re.MULTILINE)
+
+
+def node_of_client(lab):
+    headers = lab.exec("client1", ["curl", "-sI", f"http://{VIP}/"]).stdout
+    return re.search(r"^Node: (\w+)", headers, re.MULTILINE)[1]
+
+
+def test_a_deletion_of_most_files_reaches_no_client_until_it_is_confirmed(lab):
+    as_owner(
+        lab, "node1", "for d in 1 2 3; do mkdir -p many/$d; for n in $(seq 60); do echo $n >many/$d/$n; done; done"
+    )
+    many = [f"many/{folder}/{number}" for folder in (1, 2, 3) for number in range(1, 61)]
+    Farm(lab).wait("all have them", lambda: all(set(many) <= listing(lab, node).keys() for node in NODES), seconds=90)
+    before = wait_equal(lab)
+    wait_healthy(lab)
+    assert "no deletion is held" in refused(lab, "node1", "farmctl module confirm nginx --yes")
+    loser = node_of_client(lab)
+    keepers = [node for node in NODES if node != loser]
+
+    must(lab, loser, f"rm -r {FOLDER}/many")
+    problem = wait_held(lab, loser, len(many))
+    assert (problem["severity"], problem["values"]["files"]) == ("error", len(before))
+    assert f"{FOLDER}/many/1" in problem["values"]["cause"]
+    assert "uploads-deletion-held" in must(lab, keepers[0], "farmctl status || true")
+    assert codes_for_client(lab, many) == ["200"] * len(many)
+    assert put_and_get(lab, "during", 3) == ["200"] * 3
+    Farm(lab).wait("all have them", lambda: all("during/3" in listing(lab, node) for node in NODES))
+
+    lab.server(loser).reboot()
+    wait_held(lab, loser, len(many))
+    refused(lab, keepers[0], "farmctl module confirm nginx </dev/null")
+    assert codes_for_client(lab, many) == ["200"] * len(many)
+    must(lab, keepers[0], "farmctl module undelete nginx --yes")
+    before = wait_equal(lab)
+    assert set(many) <= before.keys()
+    wait_healthy(lab)
+
+    must(lab, "node2", f"systemctl stop farmd 'farm-uploads@*'; rm -r {FOLDER}/many; systemctl start farmd")
+    wait_held(lab, "node2", len(many))
+    assert [listing(lab, node) for node in ("node1", "node3")] == [before] * 2
+    must(lab, "node1", f"farmctl module confirm {FOLDER} --yes")
+    assert wait_equal(lab).keys() == before.keys() - set(many)
+    assert codes_for_client(lab, many[:3]) == ["404"] * 3
+    wait_healthy(lab)
 
 
 def test_an_unmounted_disk_deletes_nothing_and_a_full_one_is_reported(lab):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl module undelete`: the uploads that a node has deleted or overwritten."""
+"""`farmctl module undelete` and `confirm`: the uploads that a node has deleted or overwritten."""
 
 from __future__ import annotations
 
@@ -20,8 +20,9 @@ def undelete(
         str, typer.Argument(metavar="MODULE|PATH", help="A module with uploads, or a file or folder among them")
     ],
     since: Annotated[
-        float, typer.Option("--since", metavar="SECONDS", min=0, help="What was deleted this long ago or later: 2h")
-    ],
+        float | None,
+        typer.Option("--since", metavar="SECONDS", min=0, help="What was deleted this long ago or later: 2h"),
+    ] = None,
     overwritten: Annotated[
         bool, typer.Option("--overwritten", help="Also put files back that were changed in that time")
     ] = False,
@@ -33,9 +34,34 @@ def undelete(
 
     Each node keeps for 14 days what another node has deleted or overwritten in an upload folder. A file comes back as
     it was before its first change within --since.
+
+    A node whose deletion is held back gets its files from the others. That needs no --since.
     """
     from farmd.config.farm import reader
     from farmd.operations import undelete as operation
 
     order = operation.UndeleteOrder(target, since, overwritten, dry_run)
     session.follow(operation.undelete(session, reader.load(config).uploads, order, terminal_operator(session, yes)))
+
+
+@verb()
+def confirm(
+    session: Session,
+    target: Annotated[str, typer.Argument(metavar="MODULE|PATH", help="A module with uploads, or an upload folder")],
+    yes: YesOption = False,
+    config: ConfigOption = DEFAULT_CONFIG,
+) -> None:
+    """Confirm a deletion of most uploads.
+
+    If a node loses more than half of an upload folder, the other nodes keep their files until you confirm that, or
+    undo it with `farmctl module undelete`.
+    """
+    from farmd.config.farm import reader
+    from farmd.findings.catalogue.upload_folders import CONFIRMED_IN_PART
+    from farmd.operations import held_deletions
+    from farmd.operations.undelete import upload_places, whole_folders
+
+    places = upload_places(reader.load(config).uploads, target)
+    if not whole_folders(places):
+        raise CONFIRMED_IN_PART.error(path=next(iter(places)))
+    session.follow(held_deletions.confirm(session, whole_folders(places), terminal_operator(session, yes)))

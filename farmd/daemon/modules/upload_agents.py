@@ -142,19 +142,19 @@ class AgentKeeper:
             sockets.end(link for link in own if self.folder.port in (link.vport, link.cport) and not link.lingering)
 
     async def run_program(self, command: str, **request: object) -> Any:
-        """Run `command` of `farmd.uploads` with the arguments `request`, and return its answer. Raises FarmError."""
+        """Run `command` of `farmd.uploads` with the arguments `request`, and return any answer. Raises FarmError."""
         with tempfile.NamedTemporaryFile("w", dir=self._config.run_dir, prefix="uploads-") as file:
             json.dump(request, file)
             file.flush()
             try:
                 end = await systemd.run_unconfined(
-                    _argv(command, self._file, Path(file.name)), "farmd reads kept uploads", timeout_s=_PROGRAM_S
+                    _argv(command, self._file, Path(file.name)), "farmd works on uploads", timeout_s=_PROGRAM_S
                 )
             except TimeoutError:
                 raise KEPT_UPLOADS_UNREAD.error(me=self._config.me.name, cause="its disk does not answer") from None
         if end.failure:
             raise KEPT_UPLOADS_UNREAD.error(me=self._config.me.name, cause=end.failure)
-        return json.loads(end.output)
+        return json.loads(end.output or "null")
 
 
 class FormerUploadFolders(Controller):

@@ -22,12 +22,18 @@ from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
-from farmd.findings.catalogue.upload_folders import NO_SUCH_UPLOAD_FOLDER
+from farmd.findings.catalogue.upload_folders import HELD_DELETION_GREW, NO_HELD_DELETION, NO_SUCH_UPLOAD_FOLDER
 from farmd.findings.finding import Finding
 from farmd.model.cluster.nodes import NodeId, Role
 from farmd.model.cluster.unavailability import Unavailability
 from farmd.model.runtime.events import EventType
-from farmd.model.upload_folders import UPLOADS_CONDITION, KeptFilesData, UndeletedData, UploadFolderData
+from farmd.model.upload_folders import (
+    UPLOADS_CONDITION,
+    HeldDeletionData,
+    KeptFilesData,
+    UndeletedData,
+    UploadFolderData,
+)
 from farmd.uploads import review
 from farmd.uploads.gate import UploadGate
 from farmd.uploads.records import AgentState, CopyReport, CopyStatus
@@ -74,6 +80,8 @@ class UploadFolders(Controller):
             ApiRoute(_REPORTS, "UploadReports", self._reports),
             ApiRoute("/v1/upload-folders/kept", "KeptFiles", self._kept, "POST", is_command=False),
             ApiRoute("/v1/upload-folders/undelete", "Undeleted", self._undelete, "POST"),
+            ApiRoute("/v1/upload-folders/confirm", "HeldDeletion", self._confirm, "POST"),
+            ApiRoute("/v1/upload-folders/refill", "HeldDeletion", self._refill, "POST"),
         )
         self._config, self._engine, self._eligibility, self._nodes = config, engine, eligibility, nodes
         cluster_id = hashlib.blake2b(b"uploads", digest_size=4, key=hash_key).hexdigest()
@@ -191,7 +199,8 @@ class UploadFolders(Controller):
         return UploadFolderData(
             module=agent.folder.module,
             path=path,
-            state="starting" if own.state is AgentState.STARTING else state,
+            state="starting" if own.state is AgentState.STARTING and not own.held else state,
+            held_files=own.held.count if own.held else 0,
             files=own.files,
             lacking_files=own.lacking,
             behind_seconds=int(now_s - (gate.behind_since_s or now_s)),
@@ -223,6 +232,30 @@ class UploadFolders(Controller):
     async def _undelete(self, body: UndeleteBody) -> UndeletedData:
         """Bring kept versions of files back into an upload folder."""
         return cast(UndeletedData, await self._agent(body.path).run_program("undelete", versions=body.versions))
+
+    async def _confirm(self, *, path: str, files: int) -> HeldDeletionData:
+        """Let the deletion that this node holds back in the upload folder `path` reach all nodes.
+
+        `files` is the `held_files` that the caller has seen. If more are gone by now, the hold stays.
+        """
+        missing = self._held_files(path)
+        if missing > files:
+            raise HELD_DELETION_GREW.error(path=path, me=self._config.me.name, missing=missing, confirmed=files)
+        await self._agent(path).run_program("confirm", files=missing)
+        return HeldDeletionData(path=path, files=missing)
+
+    async def _refill(self, *, path: str) -> HeldDeletionData:
+        """Undo the deletion that this node holds back in the upload folder `path`, with the other nodes' files."""
+        missing = self._held_files(path)
+        await self._agent(path).run_program("refill")
+        return HeldDeletionData(path=path, files=missing)
+
+    def _held_files(self, path: str) -> int:
+        """Return the size of the held deletion in the upload folder `path`. Raises FarmError without one."""
+        own = self._agent(path).read_status()
+        if own is None or own.held is None:
+            raise NO_HELD_DELETION.error(path=path)
+        return own.held.count
 
     def _agent(self, path: str) -> AgentKeeper:
         """Return the agent of the upload folder `path`. Raises NotFound."""

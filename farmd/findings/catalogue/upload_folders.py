@@ -41,6 +41,17 @@ UPLOADS_HOLD_DATABASE = UPLOADS_HALTED.variant(
     text="{me} exchanges no uploads in {path}: {cause} belongs to a database, which copies of its files would corrupt",
     remedy="Move it out of that folder. A database needs a mirror: see `farmctl help own-service`",
 )
+UPLOADS_DELETION_HELD = error(
+    "uploads-deletion-held",
+    "{missing} of the {files} uploads in {path} are gone on {me}, most of them from {cause}. The other nodes keep "
+    "them, and {me} gets no clients that another node can serve"
+    "{deleted_before:?. In the hour before, {deleted_before} more were deleted on all nodes}",
+    "Get the files back with `farmctl module undelete {path}{deleted_before:? --since 2h}`, or delete them on all "
+    "nodes with `farmctl module confirm {path}`",
+    runbook=_PAGE,
+    logged_as="uploads.deletion_held",
+    varying=("cause", "missing", "files", "deleted_before"),
+)
 UPLOADS_PEER_UNREACHABLE = error(
     "uploads-peer-unreachable",
     "{me} cannot exchange the uploads in {path} with {peer}",
@@ -123,6 +134,35 @@ KEPT_UPLOADS_UNREAD = refusal(
     "the kept uploads on {me}",
     "{cause}",
     "See `farmctl status`, and try again",
+    runbook=_PAGE,
+)
+NO_HELD_DELETION = refusal(
+    "no-held-deletion",
+    "{path}",
+    "no deletion is held back there",
+    "`farmctl status` names each one. `farmctl module undelete {path} --since 2h` brings back what all nodes have "
+    "deleted",
+    runbook=_PAGE,
+)
+CONFIRMED_IN_PART = refusal(
+    "deletion-confirmed-in-part",
+    "{path}",
+    "a deletion is confirmed only for the whole upload folder",
+    "Name that folder. To keep some of the files, copy them back from another node first",
+    raises=BadRequest,
+)
+HELD_DELETION_GREW = refusal(
+    "held-deletion-grew",
+    "{path}",
+    "{missing} files are gone on {me} by now, and only {confirmed} were confirmed. Nothing was deleted",
+    "Look for what deletes them, and run the command again",
+    runbook=_PAGE,
+)
+HOLD_NOT_ENDED = refusal(
+    "hold-not-ended",
+    "{path}",
+    "{me} has your decision, but has not carried it out yet",
+    "It goes on by itself. See `farmctl status`",
     runbook=_PAGE,
 )
 UNDELETE_FAILED = refusal(

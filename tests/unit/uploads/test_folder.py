@@ -12,8 +12,10 @@ from dataclasses import replace
 import pytest
 
 from farmd.uploads import announcer as announcing
+from farmd.uploads import deletions
 from farmd.uploads.announcer import ChangeAnnouncer, FolderReplaced, ignore_text
-from farmd.uploads.folder import MANY_FILES, forget, prepare
+from farmd.uploads.deletions import DeletionGuard, RecentDeletions
+from farmd.uploads.folder import forget, prepare
 from farmd.uploads.records import AgentSettings, AgentState, FolderOwner, Halted
 
 
@@ -33,7 +35,6 @@ def settings(tmp_path, media):
 def folder(settings):
     folder = prepare(settings)
     (folder.syncthing_home / "index").touch()
-    folder.note_file_count(MANY_FILES)
     return folder
 
 
@@ -46,7 +47,6 @@ def replace_by_copy(media):
     [
         shutil.rmtree,
         replace_by_copy,
-        lambda media: (media / "a.jpg").unlink(),
         lambda media: (media / ".stfolder").rmdir(),
     ],
 )
@@ -57,19 +57,12 @@ def test_any_other_folder_begins_without_the_index(settings, media, folder, mist
     assert (media / ".stfolder").is_dir()
 
 
-@pytest.mark.parametrize(("files", "keeps_index"), [(MANY_FILES - 1, True), (MANY_FILES, False)])
-def test_files_that_have_arrived_since_the_last_status_count_for_an_emptied_folder(
-    settings, media, folder, files, keeps_index
-):
-    folder.note_file_count(1)
-    for number in range(1, files):
-        (media / f"{number}.jpg").touch()
-    folder.note_last_arrivals()
-
-    for upload in media.glob("*.jpg"):
-        upload.unlink()
-
-    assert (prepare(settings).syncthing_home / "index").exists() == keeps_index
+def test_an_emptied_folder_keeps_its_index_until_a_refill_is_ordered(settings, media, folder):
+    (media / "a.jpg").unlink()
+    assert (prepare(settings).syncthing_home / "index").exists()
+    folder.order_refill()
+    assert not (prepare(settings).syncthing_home / "index").exists()
+    assert not prepare(settings).wants_refill()
 
 
 def test_another_cluster_does_not_get_the_index(settings, folder):
@@ -110,14 +103,24 @@ def test_forgetting_leaves_the_uploads_and_the_kept_files(settings, media, folde
 
 
 class Scans:
-    """An announcer, and the names that it has had scanned."""
+    """An announcer, with a stand-in for the index that records the scanned names."""
 
     def __init__(self, folder):
         self.names, self.failure = [], None
-        self.announcer = ChangeAnnouncer(folder, self._scan)
+        self.directories, self._root = {}, folder.path
+        self.directory_mode = self.directories.get
+        guard = DeletionGuard(self, RecentDeletions(folder.syncthing_home / "recent"), is_on=False)
+        self.announcer = ChangeAnnouncer(folder, self, guard)
+        self.announcer.scan_all()
         self.during(0)
 
-    def _scan(self, names):
+    def unknown_entries(self, directory):
+        return [f"{directory}/{entry}" for entry in os.listdir(self._root / directory)]
+
+    def file_count(self):
+        return 1
+
+    def scan(self, names):
         if self.failure:
             raise self.failure
         self.names += names
@@ -133,8 +136,9 @@ class Scans:
 @pytest.fixture
 def scans(folder, monkeypatch):
     monkeypatch.chdir(folder.record.kept_in)
-    for name in ("_IDLE_POLL_S", "_AGAIN_S", "_DELETION_QUIET_S", "_ABSENT_S"):
+    for name in ("_IDLE_POLL_S", "_AGAIN_S", "_ABSENT_S"):
         monkeypatch.setattr(announcing, name, 0.05)
+    monkeypatch.setattr(deletions, "_QUIET_S", 0.05)
     former = signal.signal(signal.SIGIO, signal.SIG_IGN)
     yield Scans(folder)
     signal.signal(signal.SIGIO, former)
@@ -157,15 +161,40 @@ def test_a_failed_scan_is_repeated(scans, media):
     assert scans.during(0) == ["b.jpg"]
 
 
-def test_a_deletion_is_announced_but_not_that_of_all_files(scans, media):
+def test_a_deletion_is_announced_later_than_a_new_file(scans, media):
     (media / "b.jpg").touch()
-    scans.during(0)
     (media / "a.jpg").unlink()
+    assert scans.during(0) == ["b.jpg"]
     assert scans.during(0.3) == ["a.jpg"]
-    (media / "b.jpg").unlink()
-    with pytest.raises(FolderReplaced):
-        scans.during(5)
-    assert scans.names == []
+
+
+def test_a_file_that_syncthing_has_fetched_is_announced_only_if_it_is_changed(scans, media):
+    for name in ("b.jpg", "c.jpg"):
+        (media / f".syncthing.{name}.tmp").touch()
+        (media / f".syncthing.{name}.tmp").rename(media / name)
+    (media / "c.jpg").chmod(0o600)
+    assert scans.during(0.1) == ["c.jpg"]
+
+
+def test_of_a_directory_that_the_cluster_has_only_the_files_are_scanned(scans, media):
+    (media / "new/deep").mkdir(parents=True)
+    (media / "new/deep/b.jpg").touch()
+    scans.directories.update({name: (media / name).stat().st_mode & 0o777 for name in ("new", "new/deep")})
+    assert scans.during(0.1) == ["new/deep/b.jpg"]
+    os.utime(media / "new")
+    assert scans.during(0.3) == []
+    (media / "new").chmod(0o711)
+    assert scans.during(0.3) == ["new"]
+
+
+@pytest.mark.parametrize("make", [os.mkdir, lambda path: path.symlink_to("elsewhere")])
+def test_what_replaces_a_directory_waits_like_a_deletion(scans, media, make):
+    (media / "old").mkdir()
+    assert scans.during(0) == ["old"]
+    (media / "old").rename(media.parent / "away")
+    make(media / "old")
+    assert scans.during(0) == []
+    assert scans.during(0.3) == ["old"]
 
 
 def test_nothing_is_announced_of_a_replaced_folder(scans, media):

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from farmd.uploads.gate import MOST_LAG_S, UploadGate
-from farmd.uploads.records import AgentState, CopyReport, CopyStatus, PeerIndex
+from farmd.uploads.records import AgentState, CopyReport, CopyStatus, MissingFiles, PeerIndex
 
 
 def own(at_s, heard=0, **more):
@@ -85,3 +85,9 @@ def test_a_peer_that_is_catching_up_or_silent_takes_nobody_out(opened):
 @pytest.mark.parametrize("change", [{"state": AgentState.UNMOUNTED}, {"state": AgentState.STARTING, "device": "NEW"}])
 def test_a_lost_folder_closes_the_gate_at_once(opened, change):
     assert not is_open_after(opened, own(101, **change), b=peer(0))
+
+
+def test_a_node_that_holds_a_deletion_back_stays_out_although_it_lacks_no_change(opened):
+    for now_s in (101, 102):
+        assert not is_open_after(opened, own(now_s, heard=9, held=MissingFiles(90, 100)), b=peer(9))
+    assert is_open_after(opened, own(103, heard=9), b=peer(9))

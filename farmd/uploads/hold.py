@@ -1,0 +1,77 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A deletion that waits for a person, and that person's decision. Both are files beside Syncthing's index.
+
+During a hold, the folder is of Syncthing's type "receive only": it gets all changes of the peers, and they none of its.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+from farmd.base.files.durable import replace_file, sync_folder
+from farmd.base.net.codec import from_json, to_json
+from farmd.uploads.deletions import MANY_FILES
+from farmd.uploads.index import FolderIndex
+from farmd.uploads.records import MissingFiles
+from farmd.uploads.syncthing import Syncthing
+
+_LEAST_REST_S, _REST_FACTOR = 2.0, 10
+"""The pause between two counts: at least this, and so many times as long as a count."""
+
+
+class DeletionHold:
+    """The hold of the folder whose index is in `home`. Its methods raise OSError."""
+
+    def __init__(self, home: Path) -> None:
+        self._file = home / "held.json"
+        self._confirmation = home / "confirmed"
+        self._next_count_s = 0.0
+        self.missing: MissingFiles | None = None
+        """None without a hold."""
+        with suppress(FileNotFoundError, ValueError, TypeError, KeyError):
+            self.missing = from_json(MissingFiles, json.loads(self._file.read_text()))
+
+    def begin(self, missing: MissingFiles) -> None:
+        """Hold back the deletion of the files `missing`. No earlier confirmation counts for it."""
+        self.missing = missing
+        self._confirmation.unlink(missing_ok=True)
+        replace_file(self._file, json.dumps(to_json(missing)).encode())
+
+    def end(self) -> None:
+        """End the hold, if there is one."""
+        if self.missing:
+            self._file.unlink(missing_ok=True)
+            self._confirmation.unlink(missing_ok=True)
+            sync_folder(self._file.parent)
+            self.missing = None
+
+    def confirm(self, count: int) -> None:
+        """Allow the deletion of `count` files. The agent finds that within a second."""
+        replace_file(self._confirmation, str(count).encode())
+
+    def confirmed_count(self) -> int | None:
+        """Return how many files a person has allowed to be deleted; None if nobody has."""
+        with suppress(FileNotFoundError, ValueError):
+            return int(self._confirmation.read_text()) if self.missing else None
+        return None
+
+    def count_again(self, index: FolderIndex, syncthing: Syncthing) -> None:
+        """Update `missing` now and then. If all files were put back, allow the deletion of none."""
+        began_s = time.monotonic()
+        if self.missing is None or began_s < self._next_count_s:
+            return
+        missing = index.find_missing()
+        self._next_count_s = began_s + max(_LEAST_REST_S, (time.monotonic() - began_s) * _REST_FACTOR)
+        if missing.count == self.missing.count:
+            return
+        if missing.count:
+            files = max(missing.files, self.missing.files)  # A peer may be sending its records anew.
+            self.missing = replace(self.missing, count=missing.count, files=files, places=missing.places)
+            replace_file(self._file, json.dumps(to_json(self.missing)).encode())
+        # No file is missing either while the peers' records have yet to arrive.
+        elif syncthing.get("db/status")["receiveOnlyChangedDeletes"] < MANY_FILES:
+            self.confirm(0)
