@@ -43,6 +43,9 @@ from farmd.sync.versions import NO_VERSION, PeerVersions
 _SHOWN = 20
 _RECENT_COPIES = 4
 """So many of a path's folders in `kept` may be from the last switch. What they have is not set aside again."""
+_SURVEY_S = 60.0
+_SURVEY_SHARE = 0.002
+"""The search of an application with many files is repeated less often, so that it takes only this share of a core."""
 _VIEW_S = 3.0
 """farmd sends the view each second. An older one may be wrong."""
 
@@ -94,15 +97,15 @@ class SharedTree:
     """Of an application, as the next two are: see `NodeLocalData`."""
     databases: list[str] = field(default_factory=list)
     uploaded_databases: list[str] = field(default_factory=list)
-    surveyed_s: float = -inf
-    """When these three were last looked for, by `time.monotonic`."""
+    survey_due_s: float = -inf
+    """When to look for these three again, by `time.monotonic`."""
     refused: list[str] = field(default_factory=list)
     """Where the application's live release was not allowed to write."""
 
     def forget_survey(self) -> None:
         """Drop what is known of the application's data, because another release comes. It is looked for again soon."""
         self.strays, self.databases, self.uploaded_databases, self.refused = [], [], [], []
-        self.surveyed_s = -inf
+        self.survey_due_s = -inf
 
     @property
     def has_app_file(self) -> bool:
@@ -312,9 +315,16 @@ class SyncNode:
                         self._restore(tree, current)
                     self.ledger.update({tree.path: {"boot": self.boot}}, must=False)
                 if scan and tree.has_app_file:
-                    data = self.application_data(tree, current)
-                    tree.strays, tree.databases = data.strays(), data.databases()
-                    tree.uploaded_databases, tree.surveyed_s = data.uploaded_databases(), time.monotonic()
+                    self._survey(tree, current)
+
+    def _survey(self, tree: SharedTree, release: Manifest) -> None:
+        """Look for the data that the application of `tree` has on this node only. Raises OSError."""
+        began_s = time.thread_time()
+        data = self.application_data(tree, release)
+        tree.strays, tree.databases = data.strays(), data.databases()
+        tree.uploaded_databases = data.uploaded_databases()
+        used_s = time.thread_time() - began_s
+        tree.survey_due_s = time.monotonic() + max(_SURVEY_S, used_s / _SURVEY_SHARE)
 
     def application_data(self, tree: SharedTree, release: Manifest, *, scan: bool = False) -> NodeLocalData:
         """Return the data of the application of `tree`, whose directory has `release`. Raises OSError.

@@ -31,8 +31,6 @@ _POLL_S = 0.25
 _ASK_S, _ASK_SOON_S = 5.0, 0.25
 _RETRY_S = 15.0
 _APPLICATION_S = 10.0
-_SURVEY_S = 60.0
-"""So often each application's folders are searched for data that only this node has."""
 _JOURNAL_S = 15.0
 _FIRST_JOURNAL_NS = 3600 * 10**9
 _MOST_REFUSALS = 20
@@ -220,7 +218,7 @@ class SyncUpkeep:
         scan_s = inf if tree.config.application else _BLIND_SCAN_S if tree.live.is_blind else _SCAN_S
         if is_scan := now_s - self._scanned_s[tree.path] > scan_s:
             self._scanned_s[tree.path] = now_s
-        is_scan |= tree.has_app_file and now_s - tree.surveyed_s > _SURVEY_S
+        is_scan |= tree.has_app_file and now_s > tree.survey_due_s
         try:
             node.tidy(tree)
             record = node.ledger[tree.path]
