@@ -49,7 +49,7 @@ _PLAIN_PORT = 8080
 
 @dataclass(frozen=True, slots=True)
 class KeptCase:
-    """One row. `most_failed` has farmd's goals by affinity; an affinity without one must move the visitors in time."""
+    """One row. `most_failed` has farmd's goals by affinity."""
 
     is_cdn: bool
     fault: PoolFault
@@ -60,8 +60,7 @@ CASES = {
     "browsers-slow": KeptCase(False, PoolFault.SLOW, {BY_CONNECTION: 0, DEFAULT: 60}),
     "browsers-frozen": KeptCase(False, PoolFault.FROZEN, {BY_CONNECTION: 20, DEFAULT: 60}),
     "browsers-errors": KeptCase(False, PoolFault.ERRORS, {BY_CONNECTION: 60, DEFAULT: 120}),
-    # By address, both of the CDN's may fall to one node, which cannot carry them.
-    "cdn-errors": KeptCase(True, PoolFault.ERRORS, {BY_CONNECTION: 60}),
+    "cdn-errors": KeptCase(True, PoolFault.ERRORS, {BY_CONNECTION: 60, DEFAULT: 60}),
 }
 
 
@@ -93,7 +92,7 @@ def shown(found: Mapping[str, Any]) -> str:
     for case, seen in found.items():
         row = [case, _cell(seen.get(HAPROXY))]
         for affinity in (BY_CONNECTION, DEFAULT):
-            goal = str(CASES[case].most_failed.get(affinity, f"moved in {_MOVED_GOAL_S:g} s, never healthy"))
+            goal = str(CASES[case].most_failed[affinity])
             if _has_p95_goal(case, affinity):
                 goal += f", at {_P95_GOAL} times the p95"
             row += [_cell(seen.get(affinity)), goal]
@@ -114,12 +113,12 @@ def missed_goals(found: Mapping[str, Any]) -> Iterator[str]:
     for case, columns in found.items():
         for affinity in (column for column in columns if column != HAPROXY):
             seen, where = columns[affinity], f"{case} with {affinity}"
-            most_failed = CASES[case].most_failed.get(affinity)
-            if most_failed is None and (seen["moved_s"] is None or seen["moved_s"] > _MOVED_GOAL_S):
+            most_failed = CASES[case].most_failed[affinity]
+            if CASES[case].is_cdn and (seen["moved_s"] is None or seen["moved_s"] > _MOVED_GOAL_S):
                 yield f"{where}, {_moved(seen)}"
-            if most_failed is not None and seen["failed"] > most_failed:
+            if seen["failed"] > most_failed:
                 yield f"{where}, failed {seen['failed']} against {most_failed}"
-            if seen["was_healthy"] and (most_failed is None or seen["failed"] > _HEALTHY_SHARE * REQUESTS):
+            if seen["was_healthy"] and (CASES[case].is_cdn or seen["failed"] > _HEALTHY_SHARE * REQUESTS):
                 yield f"{where}, called healthy"
             theirs = columns.get(HAPROXY)
             if theirs and _has_p95_goal(case, affinity) and seen["p95_ms"] > _P95_GOAL * theirs["p95_ms"]:

@@ -47,6 +47,10 @@ _FAILS_SESSIONS_S = 1.0
 """A move ends sessions, so errors must have lasted this long. Clients that hang have waited as long already."""
 _SEEN_EARLIER_S = 0.25
 """If clients have waited for a second, a common fault is in the peers' reports of this age already."""
+_ERRORS_SEEN_S = 0.15
+"""The peers are asked from the first error on. So a common outage is in the reports that come this much later."""
+_NEARLY_ALL = 0.75
+"""The sample in which a streak begins still has good answers."""
 _SETTLE_S = 2.0
 """The time that queues get after a move, before the node sheds more."""
 _OUT_S = 15.0
@@ -114,6 +118,13 @@ class ShareState:
     def is_failing(self) -> bool:
         """Whether the node has failed its clients, and has not yet shown that this is over."""
         return self.evidence is not None and self.evidence.criterion.is_failure and not self.is_cleared
+
+    @property
+    def fails_all_requests(self) -> bool:
+        """Whether the evidence against the node is a streak in which nearly every request has failed."""
+        if self.evidence is None or not self.evidence.criterion.counts_requests:
+            return False
+        return self.is_failing and self.symptom in ERRORS and self.evidence.votes.fraction >= _NEARLY_ALL
 
 
 def next_share(state: ShareState, own: NodeReport, peers: Sequence[NodeReport]) -> ShareState:
@@ -240,7 +251,7 @@ def _confirm(
 
     Evidence is confirmed once it has lasted, and most `peers` have reported since it began: they may have the same
     fault. The state records when the suspicion began. With `has_sessions` (a move would end clients' sessions), first
-    errors must have lasted `_FAILS_SESSIONS_S`.
+    errors must have lasted `_FAILS_SESSIONS_S`, unless they are an outage for all visitors behind a few addresses.
     """
     if evidence is None:
         return state if state.suspect_since_s is None else replace(state, suspect_since_s=None), None
@@ -250,8 +261,12 @@ def _confirm(
         since_s = own.at_s - _SEEN_EARLIER_S * is_old
         state = replace(state, suspect_since_s=since_s)
     has_lasted = own.at_s - since_s >= criterion.lasts_s
-    if has_sessions and state.evidence is None and criterion.symptom in ERRORS:
-        began_s, last_s = own.errors_s
+    is_shared = any(peer.tallies[criterion.symptom][Window.SECOND].bad for peer in peers)
+    is_outage = criterion.counts_requests and own.has_outage and not is_shared
+    began_s, last_s = own.errors_s
+    if is_outage:
+        since_s = min(since_s, began_s + _ERRORS_SEEN_S)
+    elif has_sessions and state.evidence is None and criterion.symptom in ERRORS:
         has_lasted = last_s - min(began_s, since_s) >= _FAILS_SESSIONS_S
     is_sure = has_lasted and 2 * sum(peer.at_s > since_s for peer in peers) > len(peers)
     return state, evidence if is_sure else None
@@ -410,7 +425,8 @@ class GroupBalancer:
         shared_fields = (state.percent, has_sessions, tallies, state.symptom, failures, state.blames_clients)
         errors_s = (min(self._streaks[symptom].began_s for symptom in ERRORS), self._erred_s)
         own_fields = (self._streaks_of_few(tallies) if own else {}, errors_s, self._recent.since_errors(tallies))
-        return NodeReport(self._node, now_s, ceiling, *shared_fields, *own_fields)
+        has_outage = any(self._streaks[symptom].is_outage for symptom in ERRORS)
+        return NodeReport(self._node, now_s, ceiling, *shared_fields, *own_fields, has_outage)
 
     def tallies(self, own: int) -> Tallies:
         """Return the counts of recent clients by symptom and time window.

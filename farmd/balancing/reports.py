@@ -44,6 +44,8 @@ class NodeReport:
     """When its streak of errors began, and when it last had an error. Peers are not told."""
     since_errors: Tallies = NO_TALLIES
     """`tallies` without the good answers from before its errors began. Peers are not told."""
+    has_outage: bool = False
+    """Errors have taken the place of a steady flow of good answers. Peers are not told."""
 
 
 def pack_reports(config_id: ConfigId, reports: Mapping[int, NodeReport]) -> bytes:

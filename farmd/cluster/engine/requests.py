@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Converts the daemon's requests (drain, ready, weight, leave) to and from their JSON form."""
+"""Converts the daemon's requests (drain, weight, leave and others) to and from their JSON form."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from farmd.cluster.protocol.values.requests import Depart, Drain, Leave, Ready, Request, SetWeight
+from farmd.cluster.protocol.values.requests import Depart, Drain, GiveBucket, Leave, Ready, Request, SetWeight
 from farmd.findings.catalogue.engine import UNKNOWN_ENGINE_REQUEST
 from farmd.model.cluster.nodes import NodeId
 
@@ -21,6 +21,8 @@ def request_of(arguments: dict[str, Any]) -> Request:
             return Depart(NodeId(arguments["member"]), kind == "depart")
         case "weight":
             return SetWeight(NodeId(arguments["member"]), arguments["weight"], arguments["group"])
+        case "bucket":
+            return GiveBucket(NodeId(arguments["member"]), arguments["bucket"], arguments["group"])
         case "leave":
             return Leave()
         case kind:
@@ -38,5 +40,7 @@ def arguments_of(request: Request) -> dict[str, Any]:
             return {"kind": "depart" if is_wanted else "stay", "member": node}
         case SetWeight(node, weight, group):
             return {"kind": "weight", "member": node, "weight": weight, "group": group}
+        case GiveBucket(node, bucket, group):
+            return {"kind": "bucket", "member": node, "bucket": bucket, "group": group}
         case Leave():
             return {"kind": "leave"}

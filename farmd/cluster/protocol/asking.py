@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Brings requests (drain, ready, weight, leave) into a view. `Asker` sends this node's; `Inbox` collects a proposer's.
+"""Brings requests (drain, weight, leave and others) into a view. `Asker` sends this node's; `Inbox` has a proposer's.
 
 Each view names the last request of each node that it or an earlier view has carried out (`Propose.answered`). Every
 proposer builds on that, as it builds on the drains and weights. So whatever is lost, late or repeated:
@@ -24,6 +24,7 @@ from farmd.cluster.protocol.values.requests import (
     PROMPT_NS,
     Depart,
     Drain,
+    GiveBucket,
     Leave,
     Ready,
     Request,
@@ -60,6 +61,8 @@ def describe(state: State, node: NodeId, request: Request) -> str:
             return f"{'prepare' if is_wanted else 'cancel'} the leave of {state.name(target)}"
         case SetWeight(target, weight, group):
             return f"set the weight of {state.name(target)} to {weight}{state.settings.in_group(group)}"
+        case GiveBucket(target, bucket, group):
+            return f"give bucket {bucket} to {state.name(target)}{state.settings.in_group(group)}"
         case Leave():
             return f"let {state.name(node)} leave"
 
@@ -88,7 +91,7 @@ def _is_from_current_engine(state: State, key: RequestId) -> bool:
 def _is_configured(state: State, ask: Ask) -> bool:
     """Return whether the configuration in force has the node and the group that the request names."""
     match ask.request:
-        case SetWeight(node, _, group):
+        case SetWeight(node, _, group) | GiveBucket(node, _, group):
             return node in state.settings.nodes and (group is None or group < len(state.view.weights))
         case Drain(node) | Ready(node) | Depart(node):
             return node in state.settings.nodes
@@ -104,6 +107,7 @@ def fold(view: View, answered: tuple[RequestId, ...], asks: Sequence[Ask]) -> Vi
     drained, waiting = set(view.drained_by_command), set(view.departures.waiting)
     leaving: set[NodeId] = set()
     weights = [bytearray(table) for table in view.weights]
+    gifts = []
     last = _by_node(answered)
     for ask in asks:
         last[ask.id.node] = ask.id
@@ -118,6 +122,8 @@ def fold(view: View, answered: tuple[RequestId, ...], asks: Sequence[Ask]) -> Vi
             case SetWeight(node, weight, group):
                 for table in weights if group is None else weights[group : group + 1]:
                     table[node] = weight
+            case GiveBucket(_, bucket, group) as gift if view.owner(group, bucket) == ask.id.node:
+                gifts.append(gift)
             case Leave():
                 leaving.add(ask.id.node)
                 waiting.discard(ask.id.node)
@@ -126,7 +132,7 @@ def fold(view: View, answered: tuple[RequestId, ...], asks: Sequence[Ask]) -> Vi
     departures = Departures(frozenset(waiting), to_drain)
     answered = tuple(last.values())
     return ViewIntent(
-        to_drain | drained, tables, frozenset(leaving), answered, view.unavailable, departures, bool(asks)
+        to_drain | drained, tables, frozenset(leaving), answered, view.unavailable, departures, bool(asks), tuple(gifts)
     )
 
 
@@ -229,6 +235,11 @@ def _has_proposer(state: State, now_ns: int) -> bool:
     )
 
 
+def _all_read_gifts(state: State) -> bool:
+    heartbeats = (state.peers[node].last for node in state.view.members - {state.me})
+    return all(heartbeat is not None and heartbeat.reads_gifts for heartbeat in heartbeats)
+
+
 def _is_done(state: State, ask: Ask) -> bool:
     """Return whether the adopted view has carried out this node's request `ask`. That view must have started."""
     if isinstance(ask.request, Leave):  # A node that is not a member needs no view to leave.
@@ -249,6 +260,8 @@ class Asker:
         The request expires after some seconds. With `is_lasting`, time in which no node can change the view does not
         count.
         """
+        if isinstance(request, GiveBucket) and not _all_read_gifts(state):
+            return  # A proposer that cannot read it would keep this node's later requests waiting.
         vouch(state, now_ns, request)
         self._wanted = {
             key: pending for key, pending in self._wanted.items() if not _supersedes(request, pending.ask.request)

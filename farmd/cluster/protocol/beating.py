@@ -128,6 +128,7 @@ def _heartbeat(state: State, now_ns: int) -> Heartbeat:
         heard=tuple(echo for echo in heard if echo is not None),
         config_ids=state.offers(),
         reads_repeats=True,
+        reads_gifts=True,
         sparing=_is_sparing(state, now_ns),
         starved=now_ns < state.pace.starved_until_ns,
     )

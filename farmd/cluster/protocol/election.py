@@ -426,6 +426,8 @@ class Election:
         before = replace(
             recast(state, plan.config_id, view_intent.weights), voter_set=voter_set, departures=view_intent.departures
         )
+        if plan.config_id == state.view.config_id:  # Another configuration numbers its groups anew.
+            before = view_intent.with_gifts(before)
         view = successor(
             before,
             self._ballot,

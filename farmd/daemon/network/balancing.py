@@ -11,6 +11,7 @@ from typing import Any
 
 from farmd.balancing.canary import TrialClients
 from farmd.balancing.core import CALM_S, FULL, STEPS, GroupBalancer, ShareState
+from farmd.balancing.crowding import BucketMove, Crowding
 from farmd.balancing.leaving import LeaveReason, leave_reason
 from farmd.balancing.outliers import failure_in
 from farmd.balancing.reports import NodeReport, pack_reports, unpack_reports
@@ -20,6 +21,7 @@ from farmd.base.errors import FarmError
 from farmd.base.waiting import to_next
 from farmd.cluster.engine.calls import ExchangeTraffic
 from farmd.cluster.engine.settings.engine_config import TRAFFIC_WANTED
+from farmd.cluster.protocol.values.requests import GiveBucket
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.network.client_sockets import ClientSockets
 from farmd.daemon.network.sampling import NO_NEWS, ClientSampler
@@ -59,6 +61,8 @@ _ONLY_LISTEN = ExchangeTraffic(b"", wants_reply=False)
 _FRESH_S = 3.0
 _SESSION_S = 1800.0
 """A rule that has had no client for this long has no sessions to keep."""
+_MOVING_S = 10.0
+"""How long the connections of an address that this node has given away are made to follow it."""
 
 
 class LoadBalancing(Controller):
@@ -83,6 +87,9 @@ class LoadBalancing(Controller):
         self._eligibility = eligibility
         self._weights = weights
         self._groups = {group: GroupBalancer(config.me.id) for group in config.balanced}
+        self._crowding = {group: Crowding() for group in config.balanced}
+        self._asked_moves: list[tuple[float, int, BucketMove]] = []
+        """The moves that no view has carried out yet, each with its time and group."""
         self._sampler = ClientSampler(config, clients)
         self._unbalanced: defaultdict[int, RecentClients] = defaultdict(RecentClients)
         self._view: View | None = None
@@ -143,6 +150,14 @@ class LoadBalancing(Controller):
         """Return whether this node takes less than its weight in `group`, because its clients fare badly here."""
         return group in self._groups and self._groups[group].state.percent < FULL
 
+    def fails_all_requests(self, group: int) -> bool:
+        """Return whether this node has shed its clients of `group` because nearly all their requests fail."""
+        return self.is_lowered(group) and self._groups[group].state.fails_all_requests
+
+    def has_moved_address(self, group: int) -> bool:
+        """Return whether this node has just given a busy address of `group` away, because of a queue."""
+        return group in self._crowding and boot_ns() / 1e9 - self._crowding[group].relieved_s < _MOVING_S
+
     def leave_reason(self, group: int) -> LeaveReason:
         """Return why the remaining connections of `group` should leave this node: as planned, or
         because it fails them.
@@ -173,6 +188,7 @@ class LoadBalancing(Controller):
         if self._is_stale:
             self._is_stale = False
             self._sampler.skip(self._meter)
+        await self._sampler.read_logs(now_s)
         news = self._sampler.take(self._meter, now_s)
         for group, clients in self.trial.items():
             clients.add(news.get(group, NO_NEWS).symptoms)
@@ -195,6 +211,7 @@ class LoadBalancing(Controller):
         for group, balancer in self._groups.items():
             new = news.get(group, NO_NEWS)
             balancer.observe(now_s, new.symptoms, new.requests)
+            self._crowding[group].observe(now_s, self._own[group], new.symptoms, new.requests)
             self._requests += max((votes.total for votes in new.requests.values()), default=0)
         is_alert = self._is_alert()
         is_calm = self._is_busy and not is_alert and not self._is_asked
@@ -250,7 +267,31 @@ class LoadBalancing(Controller):
         if reports:
             heard = await self._exchange(view, ExchangeTraffic(pack_reports(view.config_id, reports), is_alert))
             for group, own in reports.items():
-                self._decide(group, own, _peers(view, group, heard, self._config))
+                peers = _peers(view, group, heard, self._config)
+                self._decide(group, own, peers)
+                await self._move_addresses(view, group, own, peers)
+
+    async def _move_addresses(self, view: View, group: int, own: NodeReport, peers: list[NodeReport]) -> None:
+        """Ask that peers take busy addresses of `group` from this node, if `farmd.balancing.crowding` says so."""
+        # A far lower weight is that of a small node, a canary, or a slow start.
+        takers = {node for node in view.members if 2 * view.weight(group, node) >= own.ceiling}
+        for move in self._crowding[group].next_moves(self._groups[group].state, own, peers, takers):
+            with suppress(FarmError):  # An engine of release 7227c079 does not know the request.
+                await self._engine.request(GiveBucket(NodeId(move.node), move.bucket, group))
+                self._asked_moves.append((own.at_s, group, move))
+
+    def _log_moves(self, view: View) -> None:
+        """Emit an event for each move of an address that `view` has carried out, and forget those that are overdue."""
+        names = {node.id: node.name for node in self._config.nodes}
+        for entry in list(self._asked_moves):
+            at_s, group, move = entry
+            if boot_ns() / 1e9 - at_s >= _MOVING_S:
+                self._asked_moves.remove(entry)
+            elif view.owner(group, move.bucket) == move.node:
+                self._asked_moves.remove(entry)
+                name, peer = self._config.groups[group].name, names[NodeId(move.node)]
+                text = f"{self._config.me.name} gives a busy address of group {name} to {peer}, because {move.cause}"
+                self._emit(EventType.ADDRESS_MOVED, text, {"group": name, "member": peer, "bucket": move.bucket})
 
     async def _read_view(self) -> None:
         """Fetch the engine's view and this node's buckets in it. The view stays None under another configuration."""
@@ -260,6 +301,7 @@ class LoadBalancing(Controller):
         if report.view is not None and self._engine.goes_by_our_config(report):
             self._view = report.view
             self._own = {group: report.view.share(group, self._config.me.id) for group in self._groups}
+            self._log_moves(report.view)
             await self._exchange(report.view, _ONLY_LISTEN)  # From now on the engine says when a peer asks.
 
     async def _exchange(self, view: View, call: ExchangeTraffic) -> dict[NodeId, dict[int, NodeReport]]:

@@ -134,7 +134,9 @@ class KeptConnections(Controller):
                 self._find_streams(group, group_sockets, now_s)
             for socket in group_sockets if reason is LeaveReason.ROLL else ():
                 departure.trickles.setdefault(socket.connection.cookie, Trickle(now_s, socket.activity.sent_bytes))
-            if reason is not LeaveReason.PLANNED and group_sockets and now_s - departure.goodbye_s >= _GOODBYE_S:
+            # A request that crosses a reset would have failed anyway, and a reload takes tenths of a second.
+            is_due = now_s - departure.goodbye_s >= _GOODBYE_S or self._balancing.fails_all_requests(group)
+            if reason is not LeaveReason.PLANNED and group_sockets and is_due:
                 departure.resets += await asyncio.to_thread(
                     self._reset, reason, group_sockets, departure.trickles, now_s
                 )
@@ -166,6 +168,8 @@ class KeptConnections(Controller):
                 reasons[group] = LeaveReason.PLANNED
             elif not is_well or self._balancing.is_lowered(group):
                 reasons[group] = self._balancing.leave_reason(group)
+            elif self._balancing.has_moved_address(group):  # Or its visitors would reach two nodes by turns.
+                reasons[group] = LeaveReason.FAILS
         return reasons
 
     def _move_setting(self, group: int) -> MoveConnections:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from math import inf
 from time import thread_time
 
+from farmd.balancing.crowding import WAITS
 from farmd.balancing.tallies import Symptom, Votes, symptoms_of
 from farmd.base.errors import FarmError
 from farmd.config.farm.values import FarmConfig
@@ -22,6 +23,7 @@ from farmd.model.measured.traffic import NO_TRAFFIC, WAITS_MS, WITH_SESSIONS, Ou
 
 _LOG_DELAY_S = 2.0
 """A line may be written this long after the meter has last seen the group's clients."""
+_LOG_WAIT_S = 0.02
 _SCAN_S = 0.5
 _SCAN_REST = 200
 """The pause after a look at the sockets is at least so many times its processor time."""
@@ -45,7 +47,7 @@ NO_NEWS = GroupNews()
 class ClientSampler:
     """Samples how the clients of each group fare on this node.
 
-    Logs and sockets are read in threads, because a disk may hang. What they show comes with a later sample.
+    Logs and sockets are read in threads, because a disk may hang. What is not read in time comes with a later sample.
     """
 
     def __init__(self, config: FarmConfig, clients: ClientSockets) -> None:
@@ -88,6 +90,12 @@ class ClientSampler:
         meter.sample(())
         self._totals = meter.totals(rule.index for rule in self._config.rules if rule.group in self._balanced)
 
+    async def read_logs(self, now_s: float) -> None:
+        """Read the access logs for the next sample, if clients have been active lately. Waits only for a moment."""
+        if self._reading is None and self._logs and now_s - self._active_s < _LOG_DELAY_S:
+            self._reading = asyncio.get_running_loop().run_in_executor(None, self._read_logs)
+            await asyncio.wait([self._reading], timeout=_LOG_WAIT_S)
+
     def take(self, meter: TrafficMeter, now_s: float) -> dict[int, GroupNews]:
         """Sample `meter`, the access logs and the sockets. Return by group what has happened since the last sample.
 
@@ -97,7 +105,7 @@ class ClientSampler:
         active = (meter.active_groups() | samples.keys()) & self._balanced
         if active:
             self._active_s = now_s
-        logged = self._take_logged(now_s)
+        logged = self._take_logged()
         # An application that answers is not frozen, and a busy one has many sockets to list.
         answering = {group for group, sample in samples.items() if sample.by_result.good}
         unread = self._take_unread(now_s, active - answering)
@@ -113,6 +121,9 @@ class ClientSampler:
                 Symptom.LOGGED_ERROR: lines,
                 Symptom.LATE_2048_MS: Votes(overdue, overdue + sum(new.answers[:_FIRST_OVERDUE])),
             }
+            for symptom in WAITS:
+                first_late = WAITS_MS.index(symptom.deadline_ms) + 1
+                requests[symptom] = Votes(sum(new.answers[first_late:]), sum(new.answers))
             news[group] = GroupNews(symptoms_of(sample, outcomes, unread.get(group)), requests)
         return news
 
@@ -134,17 +145,12 @@ class ClientSampler:
         self._totals |= totals
         return by_group
 
-    def _take_logged(self, now_s: float) -> dict[int, tuple[Outcomes, Votes]]:
-        """Return by group what the last background read of the access logs has found, as `_read_logs` gives it.
-
-        Empty if no read has finished since the last call. Starts the next read if clients have been active lately.
-        """
-        if (last := self._reading) is not None and not last.done():
+    def _take_logged(self) -> dict[int, tuple[Outcomes, Votes]]:
+        """Return by group what `read_logs` has found; empty if no read has finished since the last call."""
+        if (last := self._reading) is None or not last.done():
             return {}
         self._reading = None
-        if self._logs and now_s - self._active_s < _LOG_DELAY_S:
-            self._reading = asyncio.get_running_loop().run_in_executor(None, self._read_logs)
-        return {} if last is None else last.result()
+        return last.result()
 
     def _read_logs(self) -> dict[int, tuple[Outcomes, Votes]]:
         """Read the new lines of the access logs. Blocks.

@@ -77,6 +77,17 @@ def assign(previous: bytes, weights: Mapping[NodeId, int]) -> bytes:
     return bytes(owners)
 
 
+def exchange(previous: bytes, bucket: int, node: NodeId) -> bytes:
+    """Return the owner map in which `node` has `bucket`, and the former owner has the highest bucket of `node`.
+
+    The counts stay, so `assign` keeps the result. A node without buckets gets none.
+    """
+    owners = bytearray(previous)
+    if (highest := owners.rfind(node)) >= 0:
+        owners[highest], owners[bucket] = owners[bucket], node
+    return bytes(owners)
+
+
 def _disown_last(owners: bytearray, node: NodeId, count: int) -> None:
     """Give the `count` highest buckets of `node` to `NOBODY`, changing the owner map `owners` in place."""
     at = len(owners)

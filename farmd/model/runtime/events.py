@@ -47,6 +47,8 @@ class EventType(StrEnum):
     ENGINE_ORDERED = "engine.ordered"
     SHARE_ADJUSTED = "share.adjusted"
     """This node takes another part of its weight, because of what its clients get."""
+    ADDRESS_MOVED = "share.address_moved"
+    """This node has given one of a few busy addresses to a node that has room, because their requests wait or fail."""
     CONNECTIONS_GOODBYE = "connections.goodbye"
     """The web server is reloaded, so that it ends its keep-alive connections gracefully."""
     CONNECTIONS_RESET = "connections.reset"

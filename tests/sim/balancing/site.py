@@ -12,11 +12,12 @@ from dataclasses import dataclass, field
 from math import inf
 
 from farmd.balancing.core import CALM_S, FULL, GroupBalancer
-from farmd.balancing.leaving import leave_reason, may_reset
+from farmd.balancing.crowding import WAITS, Crowding
+from farmd.balancing.leaving import LeaveReason, leave_reason, may_reset
 from farmd.balancing.reports import pack_reports, unpack_reports
 from farmd.balancing.tallies import Symptom, Votes, symptoms_of
 from farmd.lab.visits import RequestKind
-from farmd.model.cluster.buckets import BUCKETS, NO_OWNERS, assign, bitmap_of
+from farmd.model.cluster.buckets import BUCKETS, NO_OWNERS, assign, bitmap_of, exchange
 from farmd.model.measured.traffic import DEADLINES_MS, ClientWait, GroupSample, Outcomes, SocketActivity
 
 TICK_S = 0.1
@@ -25,6 +26,8 @@ HOLD_DOWN_S = 3.0
 VIEW_S = 0.03
 WORK_S = 0.02
 ASSET_S = 0.001
+MOVING_S = 10.0
+RELOAD_S = 0.1
 
 
 @dataclass(eq=False)
@@ -43,6 +46,7 @@ class Connection:
     idle_since_s: float = 0.0
     is_open: bool = True
     is_reused: bool = False
+    is_told_to_close: bool = False
     request: Request | None = None
     task: tuple = ()
 
@@ -50,6 +54,7 @@ class Connection:
 @dataclass(eq=False)
 class Node:
     balancer: GroupBalancer
+    crowding: Crowding = field(default_factory=Crowding)
     work_s: float = WORK_S
     error_rate: float = 0.0
     frozen_until_s: float = 0.0
@@ -67,6 +72,7 @@ class Node:
         good = dict.fromkeys((*DEADLINES_MS, None), 0)
         bad = dict(good)
         answers = errors = overdue = 0
+        late = dict.fromkeys(WAITS, 0)
         for request in self.requests:
             bit = 1 << request.bucket
             is_answered = request.status and request.ended_s <= now_s
@@ -74,6 +80,8 @@ class Node:
                 (good if request.status == 200 else bad)[None] |= bit
                 answers += 1
                 errors += request.status != 200
+                for symptom in WAITS:
+                    late[symptom] += request.ended_s - request.began_s > symptom.deadline_ms / 1000
                 if request.ended_s - request.began_s > 0.256:
                     self.late_answer_s = now_s
             for ms in DEADLINES_MS:
@@ -87,6 +95,7 @@ class Node:
         self.sampled_s = now_s
         sample = GroupSample({ms: Outcomes(good[ms], bad[ms]) for ms in DEADLINES_MS}, Outcomes(good[None], bad[None]))
         counts = {Symptom.ERROR: Votes(errors, answers), Symptom.LATE_2048_MS: Votes(overdue, overdue + answers)}
+        counts |= {symptom: Votes(count, answers) for symptom, count in late.items()}
         return symptoms_of(sample, Outcomes()), counts
 
 
@@ -107,8 +116,12 @@ class Site:
         """One client: its part of all requests, its response time and its status."""
         self.broken_for = ()
         """The addresses whose pages fail on every node."""
+        self.reloads = False
+        """Whether the web server is one that farmd reloads, so that it closes connections between their requests."""
         self.now_s = 0.0
         self.moves = []
+        self.gifts = []
+        """The busy addresses that nodes have given away: when, from, and to."""
         self.times = []
         self.failed = [0] * nodes
         self._weights = dict.fromkeys(range(nodes), 100)
@@ -223,7 +236,7 @@ class Site:
         visit, step, began_s = connection.task
         self._note(connection.node, self.now_s - began_s, request.status)
         connection.request = None
-        connection.is_open = request.status is not None and visit.keep_s > 0
+        connection.is_open = request.status is not None and visit.keep_s > 0 and not connection.is_told_to_close
         connection.is_reused = True
         connection.idle_since_s = self.now_s
         self._idle[visit.visitor].append(connection)
@@ -232,9 +245,12 @@ class Site:
     def _sweep(self, node):
         self._after(SWEEP_S, self._sweep, node)
         state = node.balancer.state
-        if state.percent == FULL or not state.is_failing:
+        if state.percent < FULL and state.is_failing:
+            reason = leave_reason(state.symptom, self.now_s - node.late_answer_s)
+        elif self.now_s - node.crowding.relieved_s < MOVING_S:
+            reason = LeaveReason.FAILS
+        else:
             return
-        reason = leave_reason(state.symptom, self.now_s - node.late_answer_s)
         node.connections = [connection for connection in node.connections if connection.is_open]
         for connection in node.connections:
             request = connection.request
@@ -259,7 +275,9 @@ class Site:
     def _tick(self, number):
         self._after(TICK_S, self._tick, number)
         node = self.nodes[number]
-        node.balancer.observe(self.now_s, *node.sample(self.now_s))
+        sample = node.sample(self.now_s)
+        node.balancer.observe(self.now_s, *sample)
+        node.crowding.observe(self.now_s, node.own, *sample)
         if node.balancer.is_alert:
             for peer in self.nodes:
                 peer.due_s = self.now_s
@@ -268,13 +286,30 @@ class Site:
         node.due_s = self.now_s + CALM_S
         own = node.balancer.report(self.now_s, node.own, 100, has_sessions=self.has_sessions)
         node.reports = unpack_reports(1, number, self.now_s, pack_reports(1, {0: own}))
-        node.balancer.decide(own, [peer.reports[0] for peer in self.nodes if peer is not node and peer.reports])
+        peers = [peer.reports[0] for peer in self.nodes if peer is not node and peer.reports]
+        node.balancer.decide(own, peers)
+        for move in node.crowding.next_moves(node.balancer.state, own, peers, range(len(self.nodes))):
+            self.gifts.append((round(self.now_s, 1), number, move.node))
+            self._after(VIEW_S, self._give, move)
         if (percent := node.balancer.state.percent) != own.percent:
             self.moves.append((round(self.now_s, 1), number, percent))
             self._after(VIEW_S if own.percent else HOLD_DOWN_S, self._weigh, number)
 
     def _weigh(self, number):
         self._weights[number] = self.percents[number]
-        self._owners = assign(self._owners, self._weights)
+        self._adopt(self._owners)
+
+    def _give(self, move):
+        self._adopt(exchange(self._owners, move.bucket, move.node))
+
+    def _adopt(self, owners):
+        self._owners = assign(owners, self._weights)
         for each, node in enumerate(self.nodes):
-            node.own = bitmap_of(self._owners, each)
+            before, node.own = node.own, bitmap_of(self._owners, each)
+            if self.reloads and any((before & ~node.own) >> connection.bucket & 1 for connection in node.connections):
+                self._after(RELOAD_S, self._reload, node)
+
+    def _reload(self, node):
+        for connection in node.connections:
+            connection.is_told_to_close = True
+            connection.is_open &= connection.request is not None

@@ -16,7 +16,7 @@ def figures_that_meet_all_goals():
         "browsers-slow": {"HAProxy": proxy, "client-ip-port": seen(0, was_healthy=True), "client-ip": seen(60)},
         "browsers-frozen": {"HAProxy": proxy, "client-ip-port": seen(20), "client-ip": seen(60)},
         "browsers-errors": {"HAProxy": proxy, "client-ip-port": seen(60), "client-ip": seen(120)},
-        "cdn-errors": {"HAProxy": proxy, "client-ip-port": seen(60), "client-ip": seen(2000, moved_s=3.0)},
+        "cdn-errors": {"HAProxy": proxy, "client-ip-port": seen(59, moved_s=1), "client-ip": seen(60, moved_s=3.0)},
     }
 
 
@@ -26,6 +26,7 @@ def figures_that_meet_all_goals():
         ("browsers-slow", "client-ip-port", {"failed": 1}),
         ("browsers-slow", "client-ip-port", {"p95_ms": 151}),
         ("browsers-frozen", "client-ip", {"failed": 61}),
+        ("cdn-errors", "client-ip", {"failed": 61}),
         ("cdn-errors", "client-ip", {"moved_s": 3.1}),
         ("cdn-errors", "client-ip", {"moved_s": None}),
         ("cdn-errors", "client-ip", {"was_healthy": True}),
@@ -59,4 +60,4 @@ def test_the_pages_name_the_affinity_beside_each_figure_that_needs_it():
     beside_haproxy = [line for line in pages[figures.README].splitlines() if "HAProxy" in line and line[0] == "|"]
     assert len(beside_haproxy) == 4
     assert all("with `client-ip-port`" in line for line in beside_haproxy)
-    assert "passes its check | 2,000 (150 ms) | 60 (150 ms) |" in pages[figures.PAGE]
+    assert "passes its check | 60 (150 ms) | 59 (150 ms) |" in pages[figures.PAGE]

@@ -5,7 +5,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from farmd.cluster.protocol.values.requests import RequestId
+from farmd.cluster.protocol.values.requests import GiveBucket, RequestId
+from farmd.model.cluster.buckets import exchange
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.cluster.view import NO_DEPARTURES, Departures, View
 
@@ -26,11 +27,19 @@ class ViewIntent:
     departures: Departures = NO_DEPARTURES
     is_asked: bool = False
     """`answered` has a request that the adopted view has not carried out."""
+    gifts: tuple[GiveBucket, ...] = ()
 
     def differ(self, view: View) -> bool:
         """Return whether this intent differs from `view`, so that a new view is needed."""
         is_same = (self.drained, self.weights, self.unavailable) == (view.drained, view.weights, view.unavailable)
         return not is_same or self.departures != view.departures or self.is_asked
+
+    def with_gifts(self, view: View) -> View:
+        """Return `view` with the buckets of `gifts` at their new owners."""
+        owners = list(view.owners)
+        for gift in self.gifts:
+            owners[gift.group] = exchange(owners[gift.group], gift.bucket, gift.node)
+        return replace(view, owners=tuple(owners))
 
     def among(self, nodes: frozenset[NodeId]) -> ViewIntent:
         """Return a copy of this intent with only the drains and departures of `nodes`."""

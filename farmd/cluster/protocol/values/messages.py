@@ -32,7 +32,16 @@ from farmd.cluster.protocol.values.binary import (
     pack_ballot,
     pack_voter_set,
 )
-from farmd.cluster.protocol.values.requests import Depart, Drain, Leave, Ready, Request, RequestId, SetWeight
+from farmd.cluster.protocol.values.requests import (
+    Depart,
+    Drain,
+    GiveBucket,
+    Leave,
+    Ready,
+    Request,
+    RequestId,
+    SetWeight,
+)
 from farmd.model.cluster.buckets import BUCKETS, NOBODY
 from farmd.model.cluster.nodes import MAX_NODES, MAX_WEIGHT, BootId, NodeId
 from farmd.model.cluster.unavailability import Unavailability
@@ -104,6 +113,8 @@ class Heartbeat:
     """The sender serves without voting, so it needs other such nodes' heartbeats only now and then (`beating`)."""
     starved: bool = False
     """The sender loses heartbeats, and asks for extra ones (`hurrying`). An engine of release 8c51dd8b sends none."""
+    reads_gifts: bool = False
+    """The sender understands the request `GiveBucket`. An engine of release 7227c079 does not."""
 
 
 class Repeat(NamedTuple):
@@ -263,6 +274,8 @@ _REMAINING = struct.Struct(">BI")
 _REQUEST_ID = struct.Struct(">BQI")
 _REQUEST = struct.Struct(">BBBBI")
 """Kind, node, weight, group, `Ask.after`. With weight 1, a drain begins a departure and a ready cancels it."""
+_BUCKET = struct.Struct(">H")
+"""It follows a `_REQUEST` that gives a bucket."""
 _VIEW = struct.Struct(">BQQB")
 _CONNECTION = struct.Struct(">16sH16sH")
 _MAC_BYTES, _MAX_MACS = 6, 8
@@ -271,9 +284,9 @@ _BOOLS = b"\x00\x01"
 _MAX_REQUESTS = 2 * MAX_NODES
 _FLAGS = (
     "started", "clear", "proposes", "leased", "holding", "alone", "leaving", "unfit", "counted", "deaf", "writing",
-    "reads_repeats", "sparing", "starved",
+    "reads_repeats", "sparing", "starved", "reads_gifts",
 )  # fmt: skip
-_REQUEST_KINDS: tuple[type[Request], ...] = (Drain, Ready, SetWeight, Leave)
+_REQUEST_KINDS: tuple[type[Request], ...] = (Drain, Ready, SetWeight, Leave, GiveBucket)
 
 
 @lru_cache(maxsize=4)
@@ -435,9 +448,12 @@ def _pack_ask(message: Ask) -> bytes:
     weight, group = (request.weight, request.group) if isinstance(request, SetWeight) else (0, None)
     if isinstance(request, Depart):
         request, weight = Drain(request.node) if request.is_wanted else Ready(request.node), 1
+    bucket = b""
+    if isinstance(request, GiveBucket):
+        group, bucket = request.group, _BUCKET.pack(request.bucket)
     kind = _REQUEST_KINDS.index(type(request))
     body = _REQUEST.pack(kind, node, weight, _NO_GROUP if group is None else group, message.after)
-    return _REQUEST_ID.pack(asked.node, asked.boot, asked.number) + body
+    return _REQUEST_ID.pack(asked.node, asked.boot, asked.number) + body + bucket
 
 
 def _read_ask(reader: Reader) -> Ask:
@@ -451,6 +467,11 @@ def _read_ask(reader: Reader) -> Ask:
         return Ask(asked, Leave(), after)
     if wanted is SetWeight:
         return Ask(asked, SetWeight(node_of(node), weight, None if group == _NO_GROUP else group), after)
+    if wanted is GiveBucket:
+        (bucket,) = reader.take(_BUCKET)
+        if bucket >= BUCKETS or group == _NO_GROUP:
+            raise WireError(f"a request for bucket {bucket} of group {group}")
+        return Ask(asked, GiveBucket(node_of(node), bucket, group), after)
     if weight:
         return Ask(asked, Depart(node_of(node), wanted is Drain), after)
     return Ask(asked, (Drain if wanted is Drain else Ready)(node_of(node)), after)

@@ -44,11 +44,20 @@ class SetWeight:
 
 
 @dataclass(frozen=True, slots=True)
+class GiveBucket:
+    """Give `node` the `bucket` of `group`, in exchange for another. Does nothing unless the asking node owns it."""
+
+    node: NodeId
+    bucket: int
+    group: int
+
+
+@dataclass(frozen=True, slots=True)
 class Leave:
     """Take the asking node out of the farm, and end its departure."""
 
 
-Request = Drain | Ready | Depart | SetWeight | Leave
+Request = Drain | Ready | Depart | SetWeight | GiveBucket | Leave
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -73,5 +82,7 @@ def carried_out(view: View, node: NodeId, request: Request) -> bool:
             return all(table[target] == weight for table in view.weights)
         case SetWeight(target, weight, group):
             return group is not None and group < len(view.weights) and view.weights[group][target] == weight
+        case GiveBucket(target, bucket, group):
+            return group < len(view.owners) and view.owner(group, bucket) == target
         case Leave():
             return node not in view.members

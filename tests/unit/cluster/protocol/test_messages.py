@@ -26,7 +26,7 @@ from farmd.cluster.protocol.values.messages import (
     decode,
     encode,
 )
-from farmd.cluster.protocol.values.requests import Depart, Drain, Leave, Ready, RequestId, SetWeight
+from farmd.cluster.protocol.values.requests import Depart, Drain, GiveBucket, Leave, Ready, RequestId, SetWeight
 from farmd.config.farm.validation import SHARED_GROUPS_BY_NODES
 from farmd.model.cluster.buckets import ALL_BUCKETS, BUCKETS, NOBODY
 from farmd.model.cluster.nodes import MAX_NODES, BootId, NodeId
@@ -59,6 +59,7 @@ requests = (
     | st.builds(Ready, nodes)
     | st.builds(SetWeight, nodes, st.integers(0, 255), groups)
     | st.builds(Depart, nodes, flags)
+    | st.builds(GiveBucket, nodes, st.integers(0, BUCKETS - 1), st.integers(0, MAX_GROUPS - 1))
     | st.just(Leave())
 )
 
