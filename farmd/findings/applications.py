@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from farmd.base.phrases import duration, some_of
 from farmd.base.terminal import printable_line
+from farmd.model import schedules
 
 if TYPE_CHECKING:
     from farmd.model.answers import ApplicationData, TimerData
@@ -39,10 +40,12 @@ def timer_summary(timer: TimerData, now: str) -> str:
     if last := timer["last"]:
         place = "" if last["state"] == "missed" else f" on {last['node']}"
         past = f"{_RUN_WORDS.get(last['state'], last['state'])} {_from_now(last['due'], now)}{place}"
+    event, zone = schedules.split_zone(timer["schedule"])
+    schedule = printable_line(f"{event} {zone or schedules.UTC}")
     if timer["next"] is None:
-        return f"{past}, no further run"
+        return f"{past}, no further run ({schedule})"
     is_late = datetime.fromisoformat(timer["next"]) <= datetime.fromisoformat(now)
-    return f"{past}, next {'was due ' * is_late}{_from_now(timer['next'], now)}"
+    return f"{past}, next {'was due ' * is_late}{_from_now(timer['next'], now)} ({schedule})"
 
 
 def _from_now(at: str, now: str) -> str:

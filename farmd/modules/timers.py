@@ -6,7 +6,8 @@ has ended.
 
 Every node keeps the newest run of each timer on its disk. The module's owner reads that from enough nodes, writes a
 *claim* for the time that is due, and starts the job when enough nodes have stored the claim. A node stores only the
-first claim for a time. A run that may have begun is never repeated.
+first claim for a time. A run that may have begun is never repeated. Of the times that have had no run, only the latest
+gets one, however late.
 """
 
 from __future__ import annotations
@@ -18,11 +19,12 @@ from enum import StrEnum
 from farmd.modules.single_owner import PATIENCE_S
 
 LATE_S = 900
-"""A run that could not begin within this time is missed."""
+"""A run that has not begun within this time is reported."""
 GONE_S = 2 * PATIENCE_S
 """A node that has been out of the view for this long has killed its jobs."""
 _SKEW_S = 60
 """The nodes' clocks may differ by so much."""
+_PAUSES_KEPT = 20
 _HELD_UP_S = 60
 """A job that holds up its next run for this long is reported."""
 
@@ -75,6 +77,10 @@ class TimerRun:
         return replace(self, state=state, fault=fault)
 
 
+Pauses = tuple[tuple[int, int], ...]
+"""Spans of time in their order, each as its beginning and its end."""
+
+
 @dataclass(frozen=True, slots=True)
 class TimerMemory:
     """What a node keeps on its disk about one timer."""
@@ -87,6 +93,10 @@ class TimerMemory:
     """The run whose job this node has started, until its end is known."""
     boot: str = ""
     """The boot in which that job was started."""
+    pauses: Pauses = ()
+    """When the module was stopped on purpose on this node, since the newest run."""
+    stopped_s: int = 0
+    """The beginning of a pause that has not ended; else 0."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +106,7 @@ class DueTimes:
     first_s: int | None = None
     """None if there is no further time."""
     latest_s: int | None = None
-    """The last time that has come, unless that is more than `LATE_S` ago."""
+    """The last time that has come."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,9 +202,18 @@ class TimerMachine:
     def settled_s(self) -> int:
         """The time after which the schedule's times are still to be run."""
         newest, since_s = self.memory.newest, self.memory.since_s
-        if newest is None:
-            return since_s
-        return newest.due_s if newest.schedule == self.memory.schedule else max(newest.due_s, since_s)
+        return since_s if newest is None else max(newest.due_s, since_s)
+
+    def set_stopped(self, is_stopped: bool, wall_s: float) -> None:
+        """Record whether a person has stopped the module on this node at `wall_s`. Its times do not count meanwhile."""
+        memory = self.memory
+        if is_stopped and not memory.stopped_s:
+            self.memory = replace(memory, stopped_s=int(wall_s))
+        elif memory.stopped_s and not is_stopped:
+            pauses = [pause for pause in memory.pauses if pause[1] > self.settled_s] + [(memory.stopped_s, int(wall_s))]
+            if len(pauses) > _PAUSES_KEPT:
+                pauses[:2] = [(pauses[0][0], pauses[1][1])]
+            self.memory = replace(memory, pauses=tuple(pauses), stopped_s=0)
 
     @property
     def claim(self) -> TimerRun | None:
@@ -228,23 +247,20 @@ class TimerMachine:
             if newest and newest.fault and (fault is None or newest.state in (RunState.CUT_OFF, RunState.FAILED)):
                 fault = newest.fault
             self.merge(TimerRun(due.latest_s, self._me, RunState.CLAIMED, self.memory.schedule, fault))
-        elif due.first_s < wall_s - LATE_S:
-            self.merge(TimerRun(int(wall_s) - LATE_S, self._me, RunState.MISSED, self.memory.schedule, missed))
 
     def begin(self, wall_s: float, due: DueTimes, quorum: TimerQuorum, answers: Mapping[str, TimerRun | None]) -> bool:
         """Return whether the job of this node's claim starts now. Call `started` after the attempt.
 
         `answers` has the run that each node has stored since it was offered the claim. A claim that gets too few of
-        them is given up when it is late, or when the following time is `due`.
+        them is given up when the following time is `due`.
         """
         if (claim := self.claim) is None:
             return False
-        is_late = wall_s - claim.due_s > LATE_S
         agreed = [node for node, run in answers.items() if run == claim]
-        if not is_late and self.memory.own is None and quorum.suffice(agreed):
+        if self.memory.own is None and quorum.suffice(agreed):
             self._update_own(replace(claim, state=RunState.STARTING))
             return True
-        if is_late or (due.first_s is not None and due.first_s <= wall_s):
+        if due.first_s is not None and due.first_s <= wall_s:
             self.merge(claim.ended(RunState.MISSED, "too few nodes have confirmed that it had not run"))
         return False
 

@@ -9,6 +9,7 @@ from bisect import bisect_right
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 
 from farmd.base.clock import boot_id, utc_of_s
@@ -34,7 +35,17 @@ from farmd.model.answers import TimerData, TimerRunData
 from farmd.model.runtime.events import EventType
 from farmd.modules.machine import RUNNING
 from farmd.modules.supervisor import ModuleSupervisor
-from farmd.modules.timers import LATE_S, DueTimes, JobSeen, RunState, TimerMachine, TimerMemory, TimerQuorum, TimerRun
+from farmd.modules.timers import (
+    LATE_S,
+    DueTimes,
+    JobSeen,
+    Pauses,
+    RunState,
+    TimerMachine,
+    TimerMemory,
+    TimerQuorum,
+    TimerRun,
+)
 
 _PATH = "/v1/timer-runs"
 _IDLE_S = 30.0
@@ -56,19 +67,38 @@ class ScheduleTimes:
         self._after_s: int | None = None
         self._times_s: list[int] = []
         """All times that follow `_after_s`, up to some limit."""
-        self._first: tuple[int, int | None] | None = None
-        """The last question for a first time, and its answer."""
+        self._asked: tuple[int, Pauses] | None = None
+        self._due = DueTimes()
+        self._coming_s: int | None = None
+        """The first time that had not come at the last answer."""
 
-    async def due(self, settled_s: int, wall_s: float) -> DueTimes:
-        """Return the first time after `settled_s`, and the latest that has come at `wall_s`. Raises FarmError."""
-        if self._first is None or self._first[0] != settled_s:
-            self._first = settled_s, await self._next(settled_s)
-        first_s, latest_s = self._first[1], None
-        if first_s is not None and first_s <= wall_s:
-            after_s = max(settled_s, int(wall_s) - LATE_S)
-            while (next_s := await self._next(after_s)) is not None and next_s <= wall_s:
-                after_s = latest_s = next_s
-        return DueTimes(first_s, latest_s)
+    async def due(self, settled_s: int, wall_s: float, pauses: Pauses = ()) -> DueTimes:
+        """Return the first time after `settled_s` outside the `pauses`, and the latest that has come at `wall_s`.
+
+        Raises FarmError.
+        """
+        if self._asked != (settled_s, pauses) or wall_s < (self._due.latest_s or 0):  # The clock may be set back.
+            first_s = await self._next(settled_s)
+            for began_s, ended_s in pauses:
+                if first_s is not None and began_s < first_s <= ended_s:
+                    first_s = await self._next(ended_s)
+            self._asked, self._due, self._coming_s = (settled_s, pauses), DueTimes(first_s), first_s
+        if self._coming_s is not None and self._coming_s <= wall_s:
+            latest_s = await self._latest(self._coming_s, int(wall_s))
+            self._coming_s = await self._next(latest_s)
+            self._due = DueTimes(self._due.first_s, latest_s)
+        return self._due
+
+    async def _latest(self, time_s: int, until_s: int) -> int:
+        """Return the last time from `time_s` to `until_s`, by bisection: an outage may have had millions."""
+        while time_s < until_s:
+            middle_s = (time_s + until_s) // 2
+            next_s = await self._next(middle_s)
+            if next_s is not None and next_s <= until_s:
+                time_s = next_s
+            else:
+                until_s = middle_s
+        return time_s
 
     async def _next(self, after_s: int) -> int | None:
         """Return the first time after `after_s`, or None if the schedule has ended. Raises FarmError."""
@@ -129,7 +159,7 @@ class ModuleTimers(Controller):
         self._engine = engine
         self._nodes = nodes
         self._quorum = TimerQuorum(config.me.name, [member.name for member in config.members])
-        self._file = StateFile.of_type(dict[str, TimerMemory], config.state_dir / "timers.json", {})
+        self._file = _state_file(config.state_dir)
         self._saved = self._file.read()
         self._saving = asyncio.Lock()
         self._cores: dict[str, TimerMachine] = {}
@@ -155,6 +185,7 @@ class ModuleTimers(Controller):
             return StepResult(again_s=UNTIL_WOKEN)
         self._quorum.observe(time.monotonic(), time.time(), await self._members())
         for timer in self._timers:
+            self._follow_stop(timer)
             await self._follow_job(timer)
             await self._update_due(timer)
         with suppress(OSError):  # The findings say what is missed.
@@ -179,12 +210,22 @@ class ModuleTimers(Controller):
 
     def _wake_for_new_owner(self) -> None:
         """Take a step if a module with timers has come to this node or left it, and have its runs fetched."""
+        for timer in self._timers:
+            self._follow_stop(timer)
         owned = {timer.key for timer in self._timers if timer.supervisor.machine.allowed}
         if owned != self._owned:
             for timer in self._timers:
                 timer.has_news |= timer.key in owned - self._owned
             self._owned = owned
             self.wake()
+
+    def _follow_stop(self, timer: _LocalTimer) -> None:
+        """Note whether a person has stopped the module of `timer`. A module that farmd has given up owes its runs."""
+        if timer.supervisor.has_begun:
+            before, machine = timer.core.memory, timer.supervisor.machine
+            timer.core.set_stopped(not machine.wanted and not machine.failure, time.time())
+            if timer.core.memory != before:
+                self.wake()
 
     async def _members(self) -> frozenset[str]:
         """Return the names of the view's members; none if this node has no lease, or its engine is silent."""
@@ -214,7 +255,7 @@ class ModuleTimers(Controller):
     async def _update_due(self, timer: _LocalTimer) -> None:
         """Work out which times of `timer` follow its newest run."""
         try:
-            timer.due = await timer.times.due(timer.core.settled_s, time.time())
+            timer.due = await timer.times.due(timer.core.settled_s, time.time(), timer.core.memory.pauses)
             timer.unscheduled = ""
         except FarmError as error:
             timer.due, timer.unscheduled = DueTimes(), error.cause
@@ -236,7 +277,7 @@ class ModuleTimers(Controller):
                 timer.has_news = timer.core.memory != before
         if claimed := [timer for timer in told if timer.has_news or timer.core.claim]:
             answers = await self._exchange(claimed)
-            for timer in claimed:
+            for timer in (timer for timer in claimed if timer.supervisor.has_begun):  # A claim may outlast a boot.
                 await self._update_due(timer)
                 stored = {node: runs.get(timer.key) for node, runs in answers.items()}
                 timer.has_news = timer.core.begin(time.time(), timer.due, quorum, stored)
@@ -324,6 +365,18 @@ class ModuleTimers(Controller):
             if is_concerned and timer.due.first_s is not None and timer.due.first_s > wall_s:
                 pause_s = min(pause_s, timer.due.first_s - wall_s)
         return pause_s
+
+
+def forget_timers(state_dir: Path, module: str) -> None:
+    """Forget the timers of the removed `module`, so that a new one of that name owes none of their runs."""
+    file = _state_file(state_dir)
+    memories = file.read()
+    if (others := {key: memory for key, memory in memories.items() if not key.startswith(f"{module}/")}) != memories:
+        file.try_write(others)
+
+
+def _state_file(state_dir: Path) -> StateFile[dict[str, TimerMemory]]:
+    return StateFile.of_type(dict[str, TimerMemory], state_dir / "timers.json", {})
 
 
 def _may_start(supervisor: ModuleSupervisor) -> bool:

@@ -23,7 +23,7 @@ TIMER_CUT_OFF = warning(
 TIMER_MISSED = warning(
     "timer-missed",
     "timer {timer} of {module} has missed its run of {due}: {cause}",
-    f"If the job cannot wait for its next run, run its command by hand. {_ENDS}",
+    f"farmd makes up for missed times by one run, as soon as it can. {_ENDS}",
     runbook="single-instance",
     logged_as="timer.missed",
 )

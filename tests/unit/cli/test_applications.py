@@ -64,7 +64,7 @@ website: shop.example.com
   release        7 "<b>new</b> prices", 5m00s ago by ann
   worker thumbs  on node1, node2, node3 and node4
   worker mail    on node3
-  timer cleanup  succeeded 4h00m ago on node2, next in 20h00m"""
+  timer cleanup  succeeded 4h00m ago on node2, next in 20h00m (daily UTC)"""
         in text
     )
 

@@ -245,14 +245,48 @@ def test_after_an_outage_only_the_latest_time_runs_and_the_others_are_reported()
     assert (cluster.times[1] - cluster.times[0], cluster.fault()) == (3 * EVERY_S, RunState.MISSED)
 
 
-def test_a_time_that_is_long_past_is_missed_and_not_run():
+@pytest.mark.parametrize("count", [1, 2, 3])
+def test_a_time_that_is_long_past_is_made_up_once_when_the_cluster_is_back(count, monkeypatch):
+    cluster = Cluster(count)
+    cluster.run_until_job()
+    cluster.run(5)
+    monkeypatch.setitem(globals(), "EVERY_S", 86400)
+    cluster.now_s = (cluster.now_s // 86400 + 3) * 86400 + 10 * LATE_S
+    for node in cluster.nodes.values():
+        node.cut_power()
+    for owner in cluster.names:
+        cluster.move(owner)
+        cluster.run(20)
+    assert cluster.times[1:] == [cluster.now_s // 86400 * 86400]
+    assert cluster.fault() is None
+
+
+def test_one_of_two_nodes_makes_no_run_up_until_it_can_ask_the_other(monkeypatch):
+    cluster = Cluster(2)
+    monkeypatch.setitem(globals(), "EVERY_S", 86400)
+    cluster.now_s = (cluster.now_s // 86400 + 1) * 86400 + 10 * LATE_S
+    cluster.move("node1", "node1")
+    cluster.run(60)
+    assert (cluster.runs, cluster.fault()) == ([], RunState.MISSED)
+    cluster.move("node1")
+    cluster.run(5)
+    assert len(cluster.runs) == 1
+
+
+def test_a_timer_owes_no_run_of_an_earlier_one_with_its_name_and_schedule():
+    cluster = Cluster(1)
+    cluster.run_until_job()
+    timer = TimerMachine("node1", "boot", TimerMemory())
+    timer.set_schedule("every", START_S + 5000)
+    timer.merge(cluster.nodes["node1"].disk.newest)
+    assert timer.settled_s == START_S + 5000
+
+
+def test_stops_are_remembered_until_a_later_run():
     timer = TimerMachine("node1", "boot", TimerMemory("daily", START_S))
-    quorum = TimerQuorum("node1", ["node1"])
-    quorum.observe(0, wall_s := START_S + 10 + 2 * LATE_S, {"node1"})
-    timer.plan(wall_s, DueTimes(START_S + 10, None), quorum, ["node1"])
-    assert timer.claim is None
-    assert timer.settled_s > START_S + 10
-    assert timer.fault(wall_s, DueTimes(START_S + 86400)).due_s == START_S + 10
+    for offset_s, is_stopped in ((1, False), (10, True), (15, True), (20, False), (30, True), (40, False)):
+        timer.set_stopped(is_stopped, START_S + offset_s)
+    assert timer.memory.pauses == ((START_S + 10, START_S + 20), (START_S + 30, START_S + 40))
 
 
 def test_a_changed_schedule_counts_from_the_change():
