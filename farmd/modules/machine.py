@@ -130,6 +130,11 @@ RUNNING = (ModuleState.UP, ModuleState.ALONE, ModuleState.PRIM)
 """States in which the application runs."""
 
 
+def stop_transition(mode: ModuleMode) -> Transition:
+    """Return the transition that stops the running application of a module in `mode`."""
+    return _TABLE[_RUNS[mode], ModuleState.STOP, "stop"]
+
+
 @dataclass(frozen=True, slots=True)
 class RunScripts:
     """Command: run the scripts of `transition` one after the other, then call `ModuleMachine.finished`."""

@@ -14,7 +14,9 @@ from farmd.base.envelope import envelope
 from farmd.base.errors import DaemonUnreachable, FarmError, PeerError, Refused, TimedOut
 from farmd.base.phrases import counted, duration, listed
 from farmd.client import Client
+from farmd.findings.catalogue.leaving import NODE_STILL_RUNS, NODE_STOPPING
 from farmd.findings.catalogue.member_commands import LEAVE_CALLED_OFF, UNSERVED_AFTER_UNDO
+from farmd.findings.catalogue.members import SELF_LEAVING
 from farmd.findings.catalogue.operations import (
     DRAIN_ENDED,
     DRAIN_NODE_LOST,
@@ -29,6 +31,7 @@ from farmd.findings.catalogue.operations import (
     NOT_AGREED,
 )
 from farmd.findings.catalogue.timers import DRAIN_JOBS_RUN
+from farmd.model.answers import FarmStatus
 from farmd.model.cluster.nodes import CONNECTIONS_CUT, SILENT, MemberState
 from farmd.model.runtime.events import EventType
 from farmd.operations.clients import Clients
@@ -250,11 +253,13 @@ def _wait_moved(client: Client, node: str, groups: set[str], within_s: float) ->
         raise DRAIN_NOT_MOVED.error(node=node, groups=moving)
 
 
-def leave_farm(cluster: Clients, *, force: bool, within_s: int, wait_s: float = math.inf) -> Steps[None]:
+def leave_farm(
+    cluster: Clients, *, force: bool, within_s: int, wait_s: float = math.inf, awaits_stop: bool = True
+) -> Steps[None]:
     """Have the node of `cluster` leave the cluster, cutting connections that are still open after `within_s`.
 
     `force` overrides farmd's refusals. Waits at most `wait_s` for the leave to end, and not at all if that is 0. A node
-    that has left already is no error.
+    that has left already is no error. With `awaits_stop`, the leave ends when the node has stopped its modules.
     """
     client = cluster.client()
     seen = max((event["id"] for event in client.events(after=-1).data["events"]), default=0)
@@ -265,18 +270,40 @@ def leave_farm(cluster: Clients, *, force: bool, within_s: int, wait_s: float = 
             raise
         yield done(f"{now.node} has left the cluster already", now.node)
         return
-    node = answer.node
+    node, ends_s = answer.node, time.monotonic() + wait_s
     yield from answered("leave", answer)
     if not wait_s:
         return
     try:
-        yield from _follow_leave(client, seen, min(wait_s, within_s + _LEAVE_MORE_S))
+        yield from _follow_leave(client, seen, min(wait_s, within_s + _LEAVE_MORE_S), ends_s)
     except KeyboardInterrupt:
         text = f"the node still leaves. To keep it in the cluster, run `farmctl undrain {node}`"
         yield Progress("leave", text, node, kind="remark")
         raise
+    if awaits_stop:
+        yield from _await_stand_down(client, ends_s - time.monotonic())
     text = f"{node} has left the cluster. `farmctl undrain {node}` or a reboot brings it back"
     yield Progress("done", text, node, outcome="done")
+
+
+def _await_stand_down(client: Client, within_s: float) -> Steps[None]:
+    """Wait until the node of `client`, which has left, has stopped what farmd had started there. Warns if it cannot."""
+    shown = ""
+    for _ in Polls(within_s, _POLL_S):
+        try:
+            problems = client.status().data["problems"]
+        except FarmError:  # Without systemd, farmd ends.
+            return
+        yield from warnings_of("stop", [problem["text"] for problem in problems if NODE_STILL_RUNS.matches(problem)])
+        if (stopping := next(filter(NODE_STOPPING.matches, problems), None)) is None:
+            return
+        if stopping["text"] != shown:
+            yield Progress("stop", shown := stopping["text"])
+
+
+def moves_modules(status: FarmStatus) -> bool:
+    """Return whether the node of `status` waits for its modules before it leaves, as for a worker's job."""
+    return any(SELF_LEAVING.matches(problem) and problem["values"].get("modules") for problem in status["problems"])
 
 
 def leave_for_shutdown(cluster: Clients, within_s: int) -> Steps[None]:
@@ -287,7 +314,8 @@ def leave_for_shutdown(cluster: Clients, within_s: int) -> Steps[None]:
     ends_s, force = time.monotonic() + within_s, False
     while True:
         try:
-            yield from leave_farm(cluster, force=force, within_s=max(0, math.ceil(ends_s - time.monotonic())))
+            left_s = max(0, math.ceil(ends_s - time.monotonic()))
+            yield from leave_farm(cluster, force=force, within_s=left_s, awaits_stop=False)
             return
         except Refused as error:
             if UNSERVED_AFTER_UNDO.matches(error) and not force:
@@ -298,16 +326,17 @@ def leave_for_shutdown(cluster: Clients, within_s: int) -> Steps[None]:
             yield Progress("leave", f"{error.subject}: {error.cause}", values={"code": error.finding}, kind="remark")
 
 
-def _follow_leave(client: Client, seen: int, within_s: float) -> Steps[None]:
+def _follow_leave(client: Client, seen: int, within_s: float, ends_s: float) -> Steps[None]:
     """Yield the node's connection counts until it has left the cluster, for `within_s` at most.
 
-    `seen` is the id of the last event before the command. Raises Refused if the node stays, and TimedOut if farmd does
-    not say that it has left: its engine may still serve.
+    While modules still move, the wait goes on until the monotonic time `ends_s`. `seen` is the id of the last event
+    before the command. Raises Refused if the node stays, and TimedOut if farmd does not say that it has left: its
+    engine may still serve.
     """
     last: DrainProgress | None = None
     has_begun, answered_s = False, time.monotonic()
     # The request for events does the waiting. A pause could miss the last events of a farmd that ends.
-    for _ in Polls(within_s, _POLL_S / 50):
+    for poll in Polls(within_s, _POLL_S / 50):
         if (asked_s := time.monotonic()) >= answered_s + _RESTART_S:
             break
         try:
@@ -321,7 +350,8 @@ def _follow_leave(client: Client, seen: int, within_s: float) -> Steps[None]:
                     yield from warnings_of("cut", [event["text"]])
                 seen, has_begun = event["id"], has_begun or event["type"] == EventType.LEAVE_BEGUN
             answered_s = time.monotonic()
-            me = next((member for member in client.status().data["members"] if member["self"]), None)
+            status = client.status().data
+            me = next((member for member in status["members"] if member["self"]), None)
         except (DaemonUnreachable, PeerError, TimedOut) as error:
             # Without systemd, farmd ends once its node has left. Before that it may restart, and the leave goes on.
             if has_begun and answered_s < asked_s and not isinstance(error, TimedOut):
@@ -329,6 +359,9 @@ def _follow_leave(client: Client, seen: int, within_s: float) -> Steps[None]:
             continue
         if me is None:
             return  # The node has left. Its farmd still runs, outside the farm.
+        if moves_modules(status):
+            poll.extend(min(_LEAVE_MORE_S, ends_s - answered_s))
+            yield from poll.remind(f"the modules of {me['name']} to move")
         current = DrainProgress(me["name"], me["state"], me["connections"])
         # A leaving node is in no view for a moment, so its state is JOINING. Do not show that state.
         if current != last and not has_begun and current.state != MemberState.JOINING:

@@ -27,6 +27,7 @@ from farmd.model.cluster.nodes import SILENT, MemberState, Role
 from farmd.model.operations import RemovalOrder
 from farmd.operations.change import commit, not_in_force, patient_client, wait_for_voters, wait_in_force
 from farmd.operations.clients import Clients
+from farmd.operations.drain import moves_modules
 from farmd.operations.progress import UNREACHED, Progress, Steps, done, wait_until
 from farmd.operations.runner import NoState, OperationKind
 from farmd.operations.undrain import give_up_lost
@@ -233,8 +234,16 @@ def _drain_and_leave(cluster: Clients, member: MemberData, *, leaves: bool) -> S
             node_client.leave(force=False, within_s=0)
         except (Refused, *UNREACHED):
             return
-        if not _wait_state(cluster, node, SILENT, _EVERYWHERE_S):
-            raise NODE_DOES_NOT_LEAVE.error(node=node)
+        while not _wait_state(cluster, node, SILENT, _EVERYWHERE_S):
+            if not _moves_modules(node_client):
+                raise NODE_DOES_NOT_LEAVE.error(node=node)
+            yield Progress("drain", f"a worker on {node} is still finishing its job", node)
+
+
+def _moves_modules(node_client: Client) -> bool:
+    with suppress(FarmError):
+        return moves_modules(node_client.status().data)
+    return False
 
 
 def _wait_state(cluster: Clients, node: str, states: Collection[str], within_s: float) -> bool:

@@ -14,7 +14,7 @@ from typing import Any
 from farmd.base.clock import utc_text
 from farmd.base.files.durable import replace_file
 from farmd.findings.catalogue.revisions import NO_SUCH_REVISION
-from farmd.revisions.files import ClusterFiles, changed_parts
+from farmd.revisions.files import AUTHORITY, ClusterFiles, changed_parts
 from farmd.revisions.revision import Revision
 
 KEPT = 30
@@ -123,6 +123,17 @@ class RevisionArchive:
         with suppress(OSError):
             (self._folder / "used").replace(self._folder / "left")
 
+    def is_removed(self, farm_toml: Path) -> bool:
+        """Return whether this server knows that it was removed from the cluster whose files are beside `farm_toml`."""
+        with suppress(OSError):
+            return (self._folder / "removed").read_bytes() == farm_toml.with_name(AUTHORITY).read_bytes()
+        return False
+
+    def record_removed(self, farm_toml: Path) -> None:
+        """Record that this server is out, until it gets another authority by joining a cluster. Raises OSError."""
+        self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        replace_file(self._folder / "removed", farm_toml.with_name(AUTHORITY).read_bytes())
+
     def store_checked(self, files: ClusterFiles) -> None:
         """Store the `files` that a reload has checked, for the next farmd to start with. Raises OSError."""
         self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -148,6 +159,7 @@ class RevisionArchive:
         (self._folder / "left").unlink(missing_ok=True)
         if files is None:
             (self._folder / "used").unlink(missing_ok=True)
+            (self._folder / "removed").unlink(missing_ok=True)
         elif files != self.used():
             self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             replace_file(self._folder / "used", json.dumps(files.encode()).encode())

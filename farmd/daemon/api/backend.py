@@ -11,12 +11,14 @@ from farmd.base.errors import FarmError
 from farmd.daemon.runtime.context import DaemonLifetime
 from farmd.daemon.runtime.controller import ControllerStatus
 from farmd.diagnosis import diagnose
+from farmd.findings.catalogue.leaving import REMOVED_NODE_STAYS_OUT
 from farmd.findings.catalogue.member_commands import HAS_LEFT, NOT_IN_A_CLUSTER
 from farmd.findings.catalogue.members import SELF_LEFT
 from farmd.model.answers import Counters, EventList, FarmStatus, LeaseData, Operation, PredictionData
 from farmd.model.cluster.nodes import MemberChange
 from farmd.model.explanation import Explanation
 from farmd.model.network.question import Question
+from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.folder import saved_edit_advice
 
 
@@ -72,7 +74,7 @@ class ServerBackend:
         """Return the status of a server that is in no cluster: only the data and problems of its controllers."""
         statuses = await self._show_controllers()
         problems = [problem for controller in statuses.values() for problem in controller.problems]
-        if self._daemon.left:
+        if self._daemon.left and not self._is_removed():
             problems.append(SELF_LEFT(me=self.name).as_problem())
         empty_status = FarmStatus(
             farm="",
@@ -116,9 +118,15 @@ class ServerBackend:
         """
         if alone or member != self.name or not self._daemon.left:
             raise self.no_cluster_error()
+        if self._is_removed():
+            raise REMOVED_NODE_STAYS_OUT.error(me=member)
         await self._daemon.reload_edit()
         self._daemon.joins_again = True
         return Operation(accepted=True, text=f"{member} joins the cluster again")
+
+    def _is_removed(self) -> bool:
+        left = self._daemon.left
+        return left is not None and RevisionArchive(left.state_dir).is_removed(left.path)
 
     async def set_weight(self, member: str, weight: int, group: str | None) -> Operation:
         """Refuse to set a node's weight, because this server is in no cluster."""

@@ -46,6 +46,8 @@ _RESTART_S = 30.0
 """A farmd that starts this long after the deadline drops the departure: it was started to bring its node back."""
 _HANDOVER_NS = 20_000_000_000
 """How long a module gets to move to another node, even if the command was to leave at once."""
+_AFTER_JOB_NS = 5_000_000_000
+"""How long a module gets to move once its workers have finished their jobs."""
 _PATIENCE_S = 1.0
 """How long a leave waits for the disk, and for the other of two servers. Then it goes on without their answer."""
 
@@ -98,6 +100,8 @@ class Departure:
         self._probe_store = probe_store
         self._engine = engine
         self.movable = movable
+        self.finishes_job: Callable[[], bool] = lambda: False
+        """Returns whether a worker was told to stop here, and still finishes its job."""
         self._me = config.me.id
         self._config, self._mark = config, config.state_dir / _MARK
         self._emit = emit
@@ -126,6 +130,11 @@ class Departure:
         polled = self._has_polled = asyncio.Event()
         self._task = asyncio.create_task(self._drain_and_leave(), name="departure")
         self._task.add_done_callback(lambda _: polled.set())
+
+    def leave_at_once(self) -> None:
+        """Leave whether or not the cluster needs this node, unless a departure is under way."""
+        if not self.is_wanted:
+            self.begin(0, force=True)
 
     async def has_drained(self) -> bool | None:
         """Wait for the first attempt to drain this node after `begin`, and return whether it takes no new clients.
@@ -215,6 +224,8 @@ class Departure:
                 # Try again. Either the engine has died, and the supervisor replaces it. Or a `ready` has replaced the
                 # request at once; then the departure counts as the later command.
                 pass
+            if self.finishes_job():  # The worker's own time limit ends this wait. Without a lease it would be killed.
+                self._handed_over_ns = max(self._handed_over_ns, boot_ns() + _AFTER_JOB_NS)
             if self._left_ns() <= 0:
                 break
             await asyncio.sleep(_POLL_S)

@@ -126,7 +126,7 @@ NODE_CLONED = warning(
 NODE_REMOVED = error(
     "node-removed",
     "this node is out of the cluster, which has newer keys: it serves nobody",
-    "To join again, run `farmctl node leave` here, wait a minute, and move farm.toml away. Then run the line that "
+    "To join again, move farm.toml away. Then run the line that "
     "`farmctl invite` or `farmctl node replace` prints on a node of the cluster. "
     "To stay out, run `farmctl node uninstall --purge`",
     runbook="old-node-returns",

@@ -81,8 +81,10 @@ before_removal() {
     leave
     units stop $started
     # farmd has ended. Until then it started again what was stopped.
-    units stop 'farm-trial@*.service' 'farm-uploads@*.service'
-    units stop 'farm-mirror@*.service' farm-registers.service farm-sync.service farm-engine.service farm-cover.service farm-bind.service
+    units stop farm-engine.service
+    # The leave has stopped the modules, unless farmd did not run.
+    "$python" -I -B -m farmd.daemon.modules.stand_down /etc/farmd/farm.toml || true
+    units stop 'farm-mirror@*.service' farm-registers.service farm-cover.service farm-bind.service
     if [ -e /etc/farmd/farm.toml ]; then
         farmd --purge || echo "farmd: virtual IPs may still be on this server: look at 'ip address show lo'" >&2
     fi

@@ -4,13 +4,15 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
 from farmd.base.errors import PeerError
-from farmd.daemon.membership.lockout import Lockout
+from farmd.config.farm.keyring import KeyRing
+from farmd.daemon.membership.lockout import Lockout, RemovalWatch
 from farmd.daemon.policy.status import LocalFacts, farm_status
 from farmd.findings.catalogue.members import NODE_REMOVED
 from farmd.joining import caller
@@ -63,7 +65,35 @@ def test_who_was_locked_out_does_not_go_on_alone(tmp_path: Path, monkeypatch: py
     assert shown_to_people.problems[0]["explains_all"]
     assert [one["code"] for one in shown_to_people.problems] == ["node-removed"]
     peer.state = MemberState.UP
-    assert may_be_alone()
+    assert may_be_alone(ours)
+    leaves = []
+    lockout.leave = lambda: leaves.append(True)
+    assert may_be_alone(ours)
+    assert not leaves
+    assert not may_be_alone(later), "the node that it hears was removed, too"
+    assert leaves
+
+    ring = KeyRing.new()
+    farm.key_file.write_text(replace(ring, keys={**ring.keys, 99: bytes(range(32))}).render())
+    assert may_be_alone(later), "the third node is a step ahead in a change of keys"
+
+
+async def test_a_node_that_has_left_remembers_its_removal_until_it_has_another_authority(tmp_path, monkeypatch):
+    ours = make_authority("web")
+    shown, forgotten = [ours[0]], []
+    (tmp_path / AUTHORITY).write_text(ours[0])
+    monkeypatch.setattr(caller, "ask_authority", lambda *_: (shown[0], None))
+    farm = config(tmp_path)
+    watch = RemovalWatch(farm, lambda: forgotten.append(True))
+    await watch.poll()
+    assert (watch.is_removed, forgotten) == (False, [])
+
+    shown[0] = make_authority("web", ours)[0]
+    await watch.poll()
+    assert forgotten
+    assert [problem["code"] for problem in (await RemovalWatch(farm, print).show()).problems] == ["node-removed"]
+    (tmp_path / AUTHORITY).write_text(shown[0])
+    assert not RemovalWatch(farm, print).is_removed
 
 
 def test_the_cause_of_all_problems_is_shown_alone() -> None:
