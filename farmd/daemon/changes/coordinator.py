@@ -47,6 +47,7 @@ from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.change_lock import ChangeLock, check_confirmed, check_taken, overtaken
 from farmd.revisions.files import ClusterFiles, shared
 from farmd.revisions.revision import Revision, RevisionRank, later, revision_zero
+from farmd.revisions.timer_zones import with_timer_zones
 
 _ASK_S = 10.0
 """Seconds between asking another server whether it has a newer revision."""
@@ -68,6 +69,10 @@ async def _no_heard_nodes() -> Mapping[NodeId, ConfigId | None]:
 
 async def _refuse_nothing(operation: str) -> None:
     """Let every change pass. The default for `refuse_during_operation`."""
+
+
+async def _note_nothing(old: Revision, new: Revision) -> None:
+    """The default for `before_missed_changes` and `after_change`."""
 
 
 class Changed(NamedTuple):
@@ -129,6 +134,10 @@ class ChangeCoordinator:
         """One change is made or taken at a time on this server."""
         self.refuse_during_operation: Callable[[str], Awaitable[None]] = _refuse_nothing
         """Raises Refused while a planned operation runs, unless it is the one whose ident is passed."""
+        self.before_missed_changes: Callable[[Revision, Revision], Awaitable[None]] = _note_nothing
+        """Gets this node's revision and the next, before it installs changes in which it has not taken part."""
+        self.after_change: Callable[[Revision, Revision], Awaitable[None]] = _note_nothing
+        """Gets the same, after this node has installed a change in which it takes part."""
 
     @asynccontextmanager
     async def between_changes(self) -> AsyncIterator[None]:
@@ -228,6 +237,7 @@ class ChangeCoordinator:
         if is_trial:
             return Changed(old, old, ())
         if after.me.id in change_round.took:
+            await self.after_change(old, new)
             self._reload()
         check_taken(before.voters, change_round.took, new, alone, change_round.failures)
         return Changed(
@@ -275,7 +285,12 @@ class ChangeCoordinator:
             if newest.rank > new.rank or (needs_lock and not self._lock.is_for(new.rank, boot_ns())):
                 raise overtaken(newest)
             await asyncio.to_thread(partial(self._check_files, new.files, is_agreed=True))
+            takes_part = needs_lock and new.follows == newest.rank.digest
+            if not takes_part:
+                await self.before_missed_changes(newest, new)
             await asyncio.to_thread(self._archive_and_install, new, begins)
+            if takes_part:
+                await self.after_change(newest, new)
         self._reload()
 
     # -- without a command ------------------------------------------------------------------------------------------
@@ -456,10 +471,21 @@ class ChangeCoordinator:
                 self.archive.set_installed(zero)  # Before `add`, or the next start might overwrite an edit.
                 self.archive.add(zero)
 
-    def _install(self) -> bool:
-        """Write the files of the newest archived revision into place. Return False if there was nothing to install."""
+    def _applied_edit(self, new: Revision) -> list[ClusterFiles]:
+        """Return the files on this node's disk if `new` was made of them, and has only added time zones."""
+        if any(b"schedule" in file.data for file in new.files.modules.values()):
+            with suppress(FarmError):
+                on_disk = self.read_from_disk()[1]
+                return [on_disk] if with_timer_zones(on_disk, self.basis().files) == new.files else []
+        return []
+
+    def _install(self, applied: Sequence[ClusterFiles] = ()) -> bool:
+        """Write the files of the newest archived revision into place. Return False if there was nothing to install.
+
+        An edit that equals one of `applied` is not set aside.
+        """
         emit = partial(self._emit, "configuration.edited")
-        return install(self.farm_toml, self.archive, emit, self.reloaded.values())
+        return install(self.farm_toml, self.archive, emit, [*self.reloaded.values(), *applied])
 
     def _archive_and_install(self, new: Revision, begins: str = "") -> None:
         """Archive the revision `new`, install its files, release the change lock, and log the change.
@@ -469,8 +495,9 @@ class ChangeCoordinator:
         """
         self._archive_revision_zero()
         with writing(f"revision {new.number} of the configuration", "See `df`, then apply it again"):
+            applied = self._applied_edit(new)
             self.archive.add(new)
-            self._install()
+            self._install(applied)
             for module in {path.partition("/")[0] for path in new.files.modules}.intersection(begins.split("\n")):
                 # Write the mark last: the mark of a failed change would choose the first content for a later change.
                 mark = self._state_dir / "modules" / module / memory.FIRST

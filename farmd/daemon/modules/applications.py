@@ -59,7 +59,7 @@ class ApplicationUnits(Controller):
             await systemd.write_units(templates)
         except FarmError as error:
             findings.append(APPLICATION_UNITS_MISSING(me=self._me, cause=error.cause))
-        former = sorted(await asyncio.to_thread(_applications_here) - self._ports.keys())
+        former = sorted(await asyncio.to_thread(applications_here) - self._ports.keys())
         for name in former:
             if cause := await self._remove(name):
                 findings.append(APPLICATION_LEFT_OVER(application=name, me=self._me, cause=cause))
@@ -67,27 +67,30 @@ class ApplicationUnits(Controller):
         return StepResult(findings, again_s=_AGAIN_S if findings or former else UNTIL_WOKEN)
 
     async def _remove(self, name: str) -> str:
-        """Stop the processes of the former application `name`, and remove its units, user and folders.
-
-        Return why that has failed, or "".
-        """
-        try:
-            for pattern in (layout.unit(name, "*"), f"{layout.UNIT_PREFIX}{name}.*", f"{STATIC_UNIT_PREFIX}{name}.*"):
-                await systemd.stop_and_forget(pattern, _STOP_S)
-            await systemd.remove_unit(layout.template_file(name))
-            for pin in layout.port_guards(name).values():
-                with suppress(OSError):
-                    pin.unlink()
-            argv = [sys.executable, "-I", "-m", "farmd.apps.account", name]
-            end = await systemd.run_unconfined(argv, f"farmd removes the application {name}")
-        except FarmError as error:
-            return error.cause
-        if not end.failure:
+        if not (failure := await remove_application(name)):
             self._emit("application.removed", f"the user and the units of {name} are removed", {"application": name})
-        return end.failure
+        return failure
 
 
-def _applications_here() -> set[str]:
+async def remove_application(name: str) -> str:
+    """Stop the processes of the former application `name`, and remove its units, user and folders.
+
+    Return why that has failed, or "".
+    """
+    try:
+        for pattern in (layout.unit(name, "*"), f"{layout.UNIT_PREFIX}{name}.*", f"{STATIC_UNIT_PREFIX}{name}.*"):
+            await systemd.stop_and_forget(pattern, _STOP_S)
+        await systemd.remove_unit(layout.template_file(name))
+        for pin in layout.port_guards(name).values():
+            with suppress(OSError):
+                pin.unlink()
+        argv = [sys.executable, "-I", "-m", "farmd.apps.account", name]
+        return (await systemd.run_unconfined(argv, f"farmd removes the application {name}")).failure
+    except FarmError as error:
+        return error.cause
+
+
+def applications_here() -> set[str]:
     """Return the names of the applications for which farmd has made a user on this node."""
     names = set()
     for account in pwd.getpwall():
