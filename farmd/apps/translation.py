@@ -21,6 +21,7 @@ from farmd.config.edit import Append, Remove, Set, TomlEdit, edit, values_of
 from farmd.config.toml_text import inline, key_text
 from farmd.config.upload_folders import application_uploads
 from farmd.findings.catalogue.applications import APPLICATION_NAME_TAKEN, NO_FREE_PORT
+from farmd.model import schedules
 
 _HEAD = "# Made from farm-app.toml. A deployment rewrites what that file decides, and keeps the rest.\n"
 
@@ -152,7 +153,12 @@ def _edits(name: str, present: Mapping[str, Any], fresh: Mapping[str, Any]) -> I
             yield Set(("site", "hosts"), wanted["hosts"])
         if site.get("static") != wanted.get("static"):
             yield Set(("site", "static"), wanted["static"]) if "static" in wanted else Remove(("site", "static"))
-    timers, wanted_timers = present.get("timer", []), fresh.get("timer", [])
+    timers = present.get("timer", [])
+    stored = {timer["name"]: timer["schedule"] for timer in timers}  # farmd has added the time zones.
+    wanted_timers = [
+        timer | {"schedule": schedules.with_zone(timer["schedule"], stored.get(timer["name"], ""), schedules.UTC)}
+        for timer in fresh.get("timer", [])
+    ]
     for i in reversed(range(len(timers))):
         if timers[i]["service"].startswith(prefix) and timers[i] not in wanted_timers:
             yield Remove(("timer", i))

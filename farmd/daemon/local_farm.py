@@ -221,6 +221,8 @@ class LocalFarm:
             self._votes = TiebreakerController(config, engine, lockout, change, self._modules.belong_elsewhere)
             daemon.add(self._votes)
         departure = self._make_departure(nodes, gateway)
+        departure.finishes_job = lambda: any(own.is_stopping for own in supervisors.values() if own.config.application)
+        lockout.leave = departure.leave_at_once
         daemon.add(SavedWeights(config, engine, configs.store, lambda: departure.is_wanted))
         self._checks = HealthChecks(config, engine.report, self._served_listeners, boot_ns, self._module_here)
         self._ports = MonitoringPorts(config, self._checks, emit)

@@ -44,10 +44,13 @@ from farmd.daemon.changes.routes import ConfigurationRoutes
 from farmd.daemon.changes.startup import examine, load_at_start, undo_unfit_edit
 from farmd.daemon.local_farm import LocalFarm
 from farmd.daemon.membership.join import ClusterAdmission
+from farmd.daemon.membership.lockout import RemovalWatch
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.mirrors.orphans import OrphanedMirrors
 from farmd.daemon.mirrors.status import ServerNames
+from farmd.daemon.modules.removals import ModuleRemovals
 from farmd.daemon.modules.restores import RestoreRoutes
+from farmd.daemon.modules.stand_down import StandDown, stop_without_daemon
 from farmd.daemon.modules.upload_agents import FormerUploadFolders
 from farmd.daemon.network.private_ports import PrivatePorts
 from farmd.daemon.network.proxied_servers import FormerProxiedServers
@@ -159,6 +162,7 @@ def _check_config(path: Path, server: ServerConfig | None) -> None:
 
 def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
     """Load the configuration, set this node of a cluster up, and run the daemon with all its controllers."""
+    arguments.has_left_the_farm |= folder.archive_of(arguments.config).is_removed(arguments.config)
     newest, files, put_aside = load_at_start(arguments.config, as_ordered=arguments.as_ordered)
     # From here on, somebody may have edited the files on the disk.
     config = newest.config
@@ -176,6 +180,8 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
     coordinator = ChangeCoordinator(
         arguments.config, config.state_dir, daemon.emit, reload, nodes.post, faults, daemon.heard
     )
+    daemon.add(removals := ModuleRemovals(config, nodes, daemon.emit))
+    coordinator.before_missed_changes, coordinator.after_change = removals.note_missed, removals.record
     daemon.add(ClusterAdmission(coordinator, config, daemon.emit))
     daemon.add(ServerCertificate(config, daemon.emit))
     operations = Operations(config, daemon.launcher, nodes, daemon.heard, coordinator.between_changes, daemon.emit)
@@ -195,7 +201,10 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
             folder.note_used(config, files)  # Else the next start would take these files for an unapplied edit.
         # Only now: `load_at_start` must first judge an edit from before the leave. Each reboot begins with a leave.
         coordinator.archive.record_left()
+        daemon.add(stand_down := StandDown(config, daemon))
+        daemon.add(RemovalWatch(config, stand_down.forget_cluster))
     else:
+        removals.make_up_for_missed()
         configs = LocalConfigs.make(newest)
         waits, config = configs.waits, configs.current.config
         private_ports.follow(config, newest.config)  # Before any VIP is added, and any module starts.
@@ -264,6 +273,8 @@ def _run(daemon: Daemon, on_left: Callable[[], None] = lambda: None) -> None:
         if not daemon.has_successor:
             RevisionArchive(daemon.server.state_dir).record_left()
         on_left()
+        if not (daemon.has_successor or daemon.is_stopped):
+            stop_without_daemon(_parse(sys.argv[1:]).config)
     if daemon.is_stopped or not daemon.has_successor:
         return
     words = [word for word in sys.argv[1:] if word not in (_LEFT, _ORDERED)]

@@ -50,6 +50,7 @@ from farmd.operations.clients import Clients
 from farmd.revisions import folder as cluster_files
 from farmd.revisions import portable
 from farmd.revisions.files import FARM_TOML, ClusterFiles, with_own
+from farmd.revisions.timer_zones import with_timer_zones
 
 PlanModule = Callable[[str | None, str, ReadyOptions], PlanData]
 """Has a node, or this one, plan a template."""
@@ -157,6 +158,7 @@ def stage_folder(folder: Path, now: InForce, staging: Path, plan: PlanModule, *,
             _move_to_free_port(target, [*existing.values(), *load_modules(staging / FARM_TOML)])
         config = reader.load(staging / FARM_TOML)
         files = ClusterFiles(text, now.files.keys, dict(cluster_files.modules_in(staging / MODULES)))
+        files = with_timer_zones(files, now.files)
         for name in sorted(sources.keys() & changed_modules(now.files, files)):
             review(staging / MODULES / name, warn)
             store.check_beside_others(config, staging / MODULES / name)

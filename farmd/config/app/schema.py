@@ -52,7 +52,8 @@ class TimerTable(Table):
     command: AppCommand
     """A run that does not end with status 0 has failed."""
     schedule: Schedule
-    """A calendar event of systemd.time(7), such as `"daily"`, `"Mon 03:00"` or `"*:0/15"`."""
+    """A calendar event of systemd.time(7), such as `"daily"`, `"Mon 03:00"` or `"*:0/15"`. Without a time zone it is in
+    the local time of the node that first deploys it."""
     timeout: Duration = TIMER_TIMEOUT_S
     """After this time a run is ended, and has failed."""
 

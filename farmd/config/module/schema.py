@@ -264,8 +264,8 @@ class ModuleTimerTable(Table):
     service: Unit
     """The systemd service that does the job, and then ends. It needs no timer unit."""
     schedule: Schedule
-    """A calendar event of systemd.time(7), such as `"daily"` or `"Mon 03:00 Europe/Berlin"`. Without a time zone it is
-    in UTC."""
+    """A calendar event of systemd.time(7), such as `"daily"` or `"Mon 03:00 Europe/Berlin"`. farmd adds the
+    [local time zone](../how-to/single-instance.md#timers) if you name none."""
     timeout: Duration = 0.0
     """After this time a run is ended, and has failed. Default: none."""
 

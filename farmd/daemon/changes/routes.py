@@ -71,6 +71,7 @@ from farmd.revisions.change_lock import check_confirmed, overtaken
 from farmd.revisions.files import ClusterFiles, difference, edited, shared, summary
 from farmd.revisions.rekeying import KeyStep
 from farmd.revisions.revision import Revision, RevisionRank, confirmation_of
+from farmd.revisions.timer_zones import with_timer_zones
 
 _LONGEST_CONFIRM_S = 24 * 3600
 _UNDO_S = 5
@@ -353,6 +354,7 @@ class ConfigurationRoutes(Controller):
         files, why = self._requested_files(body, newest)
         if body.is_edit or body.module is not None or body.module_tomls:
             parse_for_this_node(files, self._coordinator.farm_toml)  # It names an error with its place.
+            files = with_timer_zones(files, newest.files)
             folder.review_changes(newest.files, files, self._coordinator.farm_toml)
         return files, why
 
