@@ -31,6 +31,7 @@ class TreeWatch:
         """
         self._root, self._patterns = root, patterns
         self._names: dict[int, str] = {}
+        self._installed: set[str] = set()
         self._fd = -1
         self.is_blind = is_blind
         """Nothing is watched. The caller has to look at the whole tree each time."""
@@ -81,6 +82,7 @@ class TreeWatch:
         """Return the names that inotify has reported since the last call, including excluded ones.
 
         `skips_rename` gets the old and the new name of a renamed entry, and says whether the new name is no change.
+        Then its next change of attributes is none either: a program that installs a file sets its times last.
         """
         changes: Changes = {}
         moved = set()
@@ -93,7 +95,12 @@ class TreeWatch:
             elif (folder := self._names.get(number)) is not None and mask & _EVENTS:
                 name = trees.joined(folder, entry) if entry else folder
                 if skips_rename and old_name and mask & _MOVED_TO and skips_rename(old_name, name):
+                    self._installed.add(name)
                     continue
+                if name in self._installed:
+                    self._installed.remove(name)
+                    if mask & _ATTRIB:
+                        continue
                 moved_from = name if mask & _MOVED_FROM else ""
                 if not entry or (mask & _ATTRIB and mask & _IS_DIRECTORY):
                     changes.setdefault(name, ChangeKind.PERMISSIONS)

@@ -172,6 +172,8 @@ def test_a_file_that_syncthing_has_fetched_is_announced_only_if_it_is_changed(sc
     for name in ("b.jpg", "c.jpg"):
         (media / f".syncthing.{name}.tmp").touch()
         (media / f".syncthing.{name}.tmp").rename(media / name)
+        os.utime(media / name, (1, 1))
+    assert scans.during(0.1) == []
     (media / "c.jpg").chmod(0o600)
     assert scans.during(0.1) == ["c.jpg"]
 
