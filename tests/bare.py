@@ -54,6 +54,10 @@ def make_root(debian: int) -> Path:
         (FOLDER / _SOURCES.name).write_text(sources_for(debian, _SOURCES.read_text()))
         command.append(str(FOLDER / _SOURCES.name))
     subprocess.run(command, check=True)
+    for sources in list(root.glob(f"etc/apt/sources.list.d/*{_SOURCES.name}")):
+        sources.rename(
+            sources.with_name(_SOURCES.name)
+        )  # mmdebstrap numbers it, and the lab's disks look for this name.
     settings = filter(os.path.exists, _WAY_TO_THE_MIRRORS)
     subprocess.run(["cp", "--parents", "--dereference", "--recursive", *settings, root], check=True)
     subprocess.run(["git", "clone", "--quiet", "--no-hardlinks", ROOT, root / "srv/farmd"], check=True)
