@@ -79,7 +79,7 @@ def snapshot_of(top: Path) -> snapshot.ReplicaSnapshot:
 
 async def make(kept: snapshot.ReplicaSnapshot) -> None:
     await kept.make(RECORD)
-    while not await kept.make(None):
+    while not (await kept.make(None) or kept.finding):
         pass
 
 
@@ -95,7 +95,7 @@ def test_a_folder_in_the_place_of_a_new_snapshot_is_not_used(top: Path, monkeypa
     monkeypatch.setattr(os, "mkdir", swapped)
     asyncio.run(make(kept))
     assert (top / "etc/main/shadow").read_text() == "secret"
-    assert "other users can enter" in kept.lost
+    assert "other users can enter" in str(kept.finding)
 
 
 def test_a_restore_follows_no_link_in_the_place_of_a_snapshot(top: Path) -> None:

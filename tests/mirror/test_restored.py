@@ -8,9 +8,14 @@ from pathlib import Path
 
 import pytest
 
+from farmd.mirror.node.marking import read_marks
 from farmd.mirror.protocol.record import decode_slots
+from farmd.model.mirror.arbiter import decode_register
+from farmd.registers.files import FolderStore
 from tests.mirror.support.disks import write
 from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal, mutated
+from tests.mirror.support.releases import TODAY, Node, built_tree, in_sync, python
+from tests.mirror.support.writing import until
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 rotates = pytest.mark.rotates(2, group="variants")
@@ -114,7 +119,7 @@ def test_a_restored_primary_that_was_promoted_alone_does_not_overwrite_the_newer
         assert "restored to an earlier moment" in one.refused("promote")
         one.ctl("stop")  # After a new start it has not met its peer.
         one.start()
-        one.ctl("promote")
+        one.ctl("promote", "--accept", "stale")
         two.start()
         for node in nodes.nodes:
             assert not node.wait("split", lambda status: status["split"])["in_sync"]
@@ -123,3 +128,70 @@ def test_a_restored_primary_that_was_promoted_alone_does_not_overwrite_the_newer
         two.ctl("resync", "--give-up")  # The administrator wants to go back to the snapshot.
         equal(nodes, one)
         assert not (two.data / "table").exists()
+
+
+@pytest.mark.parametrize("arbiter", [None, "operator"])
+@rotates
+def test_a_primary_that_is_restored_before_any_checkpoint_is_known_by_its_mark(arbiter: str | None) -> None:
+    with TwoNodes("rsm", disks=DISKS, arbiter=arbiter) as nodes:
+        one, two = nodes.nodes
+        _begin(nodes)
+        snapshot, tally = _snapshot(one), _tally(one)
+        mark = read_marks(one.state / "m").own
+        write(one.data / "table", ROWS)
+        until("the standby has a later mark", lambda: read_marks(two.state / "m").seen > mark)
+        assert _tally(two) == tally
+        one.lose_power()
+        two.lose_power()
+        snapshot.replace(one.disk.image)
+        one.power_on()
+        one.start()
+        two.power_on()
+        two.start()
+
+        one.wait("aware of it", lambda status: status["newer"] == "peer")
+        assert "restored to an earlier moment" in one.refused("promote")
+        two.ctl("promote")
+        equal(nodes, two)
+        assert (one.data / "table").read_bytes() == ROWS
+
+
+@rotates
+def test_a_peer_without_marks_is_not_taken_for_restored_and_takes_over_from_a_register_with_marks(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("m")  # A socket's path must be short.
+    new, old = Node(folder / "1", TODAY), Node(folder / "2", built_tree("7227c079"))
+    subprocess.run(**python(TODAY, "farmd.cli", "mirror", "keygen", "db", "--out", folder / "keys"), check=True)
+    try:
+        identity = ()
+        for number, node, peer in ((1, new, old), (2, old, new)):
+            keys = folder / f"keys/node-{number}"
+            places = ("--node", number, "--listen", node.address, "--peer", peer.address, "--keys", keys)
+            made = node.do("create", "--directory", node.data, *places, f"--arbiter=file:{folder}/register", *identity)
+            identity = ("--id", made["mirror"])
+            node.do("start")
+        new.do("promote", "--accept", "first")
+        new.wait(in_sync)
+        write(new.data / "table", ROWS)
+        mirror = bytes.fromhex(made["mirror"])
+        until("marks are noted", lambda: decode_register(mirror, FolderStore(folder).read("register").data).holder_mark)
+
+        for primary, standby in ((new, old), (old, new), (new, old)):
+            primary.do("swap")
+            assert standby.wait(lambda status: status["role"] == "primary" and in_sync(status))["newer"] == "neither"
+            assert (standby.data / "table").read_bytes() == ROWS
+            write(standby.data / "table", ROWS)
+
+        new.do("stop")  # The second node is upgraded last, as standby.
+        new.do("start")
+        old.wait(in_sync)
+        old.do("swap")
+        new.wait(lambda status: status["role"] == "primary" and in_sync(status))
+        old.do("stop")
+        old.tree = TODAY
+        old.do("start")
+        old.wait(in_sync)
+        assert new.wait(in_sync)["last_resync"]["plan"] == "log"
+    finally:
+        for node in (new, old):
+            node.run("stop", "--force")
+            node.run("remove", "--force")

@@ -12,12 +12,14 @@ import sys
 from collections.abc import Iterator
 from contextlib import nullcontext, suppress
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from farmd.base.errors import Refused
 from farmd.base.files.handles import scoped
 from farmd.config.mirror.reader import Directory, MirrorConfig, save
+from farmd.findings.catalogue.resync import UNDO_LOG_UNUSABLE
 from farmd.host import datafolders
 from farmd.mirror.datapath import directory_identity
 from farmd.mirror.datapath.directories import refuse_subvolumes
@@ -67,6 +69,10 @@ def fill(folder: Path) -> None:
                     os.posix_fallocate(ballast.fileno(), os.fstat(ballast.fileno()).st_size, step)
 
 
+def waits_for_undo_log(status: dict[str, Any]) -> bool:
+    return UNDO_LOG_UNUSABLE.code in [finding["code"] for finding in status["findings"]]
+
+
 def snapshot_events(node: MirrorNode) -> list[str]:
     return [event["text"] for event in node.api().mirror("m").data["events"] if event["type"] == "mirror.snapshot-lost"]
 
@@ -113,7 +119,7 @@ def test_a_replica_is_taken_back_on_a_full_disk() -> None:
 
 @pytest.mark.parametrize("disk", [Xfs, Btrfs])
 @rotates
-def test_a_snapshot_that_takes_the_room_of_a_resync_is_given_up(disk: type[Disk]) -> None:
+def test_a_snapshot_that_takes_the_room_of_a_resync_is_given_up_only_by_a_person(disk: type[Disk]) -> None:
     with TwoNodes("egu", disks=DISKS, disk=disk) as nodes:
         one, two = begin(nodes)
         for number in range(6):
@@ -123,22 +129,28 @@ def test_a_snapshot_that_takes_the_room_of_a_resync_is_given_up(disk: type[Disk]
         for number in range(6):
             write(one.data / f"table{number}", os.urandom(44 << 20))
         two.ctl("start")
+        two.wait("waiting", lambda status: status["role"] == "target" and waits_for_undo_log(status))
+        assert snapshot_events(two) == []
+        two.ctl("resync", "--give-up")
         until("it is given up", lambda: any("was given up" in text for text in snapshot_events(two)))
         equal(nodes)
 
 
 @rotates
-def test_people_are_told_why_no_snapshot_could_be_made() -> None:
+def test_a_resync_for_which_no_snapshot_can_be_made_waits_and_says_why() -> None:
     with TwoNodes("ens", disks=DISKS, disk=Btrfs, rate_bytes_s=1_000_000, slowdown=0) as nodes:
         one, two = begin(nodes)
-        write(one.data / "table", os.urandom(8 << 20))
+        write(one.data / "table", old := os.urandom(8 << 20))
         two.ctl("stop")
         one.wait("alone", lambda status: status["gate"] == "alone")
         write(one.data / "table", os.urandom(8 << 20))
         (two.home / ".data.farmd-snapshot/somebody else's").mkdir(parents=True)
         two.ctl("start")
         two.wait("told why", lambda status: "Move it away" in status["snapshot_trouble"])
-        assert ["Move it away" in text for text in snapshot_events(two)] == [True]
+        assert waits_for_undo_log(two.status())
+        assert (two.backing / "table").read_bytes() == old
+        (two.home / ".data.farmd-snapshot").rename(two.home / "moved")
+        equal(nodes)
 
 
 @pytest.mark.parametrize("obeys", [True, False])

@@ -13,6 +13,7 @@ from datetime import datetime
 
 import pytest
 
+from farmd.findings.catalogue.resync import UNDO_LOG_LACKS_ROOM
 from farmd.mirror.resync.round import RoundWork
 from farmd.trees.walk import walk
 from tests.mirror.support.disks import write
@@ -171,18 +172,56 @@ def test_two_directories_come_back_after_both_kinds_of_resync_and_three_power_cu
         until("the logs are gone", lambda: not list(nodes.base.glob("*/.*.farmd-snapshot")))
 
 
+def _waits(status):
+    return UNDO_LOG_LACKS_ROOM.code in [finding["code"] for finding in status["findings"]]
+
+
+def _run_out_of_room(nodes):
+    """Let the undo log of node 2 fill its disk in the middle of a resync. Returns the table that node 2 had before."""
+    one, two = begin(nodes)
+    old = os.urandom(50 << 20)
+    write(one.data / "table", old)
+    two.ctl("stop")
+    one.wait("alone", lambda status: status["gate"] == "alone")
+    write(one.data / "table", os.urandom(50 << 20))
+    disk = os.statvfs(two.home)
+    write(two.home / "ballast", bytes(disk.f_bavail * disk.f_frsize - (35 << 20)))
+    two.ctl("start")
+    status = two.wait("waiting for room", _waits)
+    assert status["half_synced"]
+    assert status["snapshot"] is not None
+    values = next(finding["values"] for finding in status["findings"] if finding["code"] == UNDO_LOG_LACKS_ROOM.code)
+    assert values["place"].endswith(".data.farmd-snapshot")
+    assert values["needed"].endswith("B")
+    one.wait("told why", lambda status: status["resync_lacks_room"] and values["place"] in status["trouble"])
+    return old
+
+
+@pytest.mark.parametrize("way_on", ["room", "give-up"])
 @rotates
-def test_a_lack_of_room_is_told_before_the_resync_which_then_goes_on_without_a_snapshot():
+def test_a_resync_whose_undo_log_runs_out_of_room_waits_until_a_person_acts(way_on):
     with TwoNodes("unr", disks={2: "192M"}) as nodes:
-        one, two = begin(nodes)
-        write(one.data / "table", os.urandom(80 << 20))
-        two.ctl("stop")
-        one.wait("alone", lambda status: status["gate"] == "alone")
-        write(one.data / "table", os.urandom(80 << 20))
-        two.ctl("start")
-        equal(nodes, one)
-        said = two.log(1 << 20)
-        assert said.index("may overwrite up to") < said.index("the undo log has failed") < said.index("was given up")
+        _run_out_of_room(nodes)
+        if way_on == "room":
+            (nodes.two.home / "ballast").unlink()
+        else:
+            nodes.two.wait("a target", lambda status: status["role"] == "target" and _waits(status))
+            nodes.two.ctl("resync", "--give-up")
+        equal(nodes, nodes.one)
+        status = nodes.two.status()
+        assert not _waits(status)
+        assert ("mirror.snapshot-lost" in nodes.two.log(1 << 20)) == (way_on == "give-up")
+
+
+@rotates
+def test_a_standby_that_waits_for_room_still_has_its_last_whole_replica_when_the_primary_dies():
+    with TwoNodes("unw", disks={2: "192M"}) as nodes:
+        old = _run_out_of_room(nodes)
+        nodes.one.kill()
+        nodes.two.wait("alone", lambda status: status["has_snapshot"])
+        nodes.two.ctl("promote", "--accept", "stale")
+        assert (nodes.two.data / "table").read_bytes() == old
+        assert not _waits(nodes.two.status())
 
 
 @rotates

@@ -122,3 +122,17 @@ OWN_FILES_IN_THE_WAY = warning(
     "Fix that there. If you have saved them or do not need them, run `farmctl mirror resync {mirror} --give-up` there",
     runbook="resync-stuck",
 )
+UNDO_LOG_UNUSABLE = warning(
+    "resync-waits-for-undo-log",
+    "the resync waits, because node {number} cannot keep its last consistent state in {place}: {cause}",
+    "Fix that there: the resync then goes on by itself. If you cannot, run `farmctl mirror resync {mirror} --give-up` "
+    "there: until the resync ends, only the primary then has a consistent replica",
+    runbook="disk-full",
+)
+UNDO_LOG_LACKS_ROOM = UNDO_LOG_UNUSABLE.variant(
+    text="the resync waits, because node {number} has no room for it beside its last consistent state ({cause}). The "
+    "file system of {place} has {free} free, and may need {needed} more",
+    remedy="Make room there: the resync then goes on by itself. If that disk can never hold both, run "
+    "`farmctl mirror resync {mirror} --give-up` there: until the resync ends, only the primary then has a consistent "
+    "replica",
+)

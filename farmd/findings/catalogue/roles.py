@@ -35,6 +35,20 @@ REPLICA_RESTORED = refusal(
     "{remedy}. {back}",
     runbook="restored-snapshot",
 )
+REPLICA_OLDER_THAN_REGISTER = REPLICA_RESTORED.variant(
+    text="this replica was restored to an earlier moment: the primary record remembers later writes",
+    remedy="Start {peer}, unless it runs: it takes over if it has those writes. If it lacks them, put this node's "
+    "newer disk back. To go on without them, run `farmctl recover`, or promote this node",
+)
+REPLICA_UNCONFIRMED = refusal(
+    "replica-unconfirmed",
+    "promote",
+    "this server has not heard from {peer} since it booted. Only {peer} can tell whether this replica is current, or "
+    "was restored from a snapshot",
+    "Start {peer}: the module then starts by itself. Only if it stays down, run `farmctl recover`, or promote this "
+    "node",
+    runbook="restored-snapshot",
+)
 BLANK_PEER_MAY_HAVE_SERVED = refusal(
     "peer-may-have-served",
     "promote",

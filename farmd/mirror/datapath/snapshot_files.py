@@ -13,14 +13,15 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from farmd.base.files.durable import replace_file, sync_folder
+from farmd.base.files.durable import sync_folder, write_all
 from farmd.base.files.handles import OpenFd, scoped
 from farmd.base.files.links import private_folder
+from farmd.base.files.slots import reserve
 from farmd.compat.snapshot import check_copies, restore_copy
 from farmd.config.mirror.reader import Directory, MirrorConfig
 from farmd.mirror.datapath.guard_mounts import backing
 from farmd.mirror.datapath.replica_state import SNAPSHOT, SNAPSHOT_SUM, beside
-from farmd.mirror.protocol.record import MirrorRecord, encode_slot
+from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, encode_slot
 from farmd.trees.beneath import open_regular, regular_file, remove_private, sync_file_system
 from farmd.trees.undo.file import LOG_NAME, UndoFile
 from farmd.trees.undo.log import begin
@@ -49,6 +50,8 @@ class SnapshotFiles:
         self._folder = folder
         self._directories = config.directories
         self.record = folder / SNAPSHOT
+        self._spare = folder / f"{SNAPSHOT}.spare"
+        """Holds the record's room while there is no snapshot, so that no resync waits for a full state folder."""
         self.places = [beside(directory, SNAPSHOT) for directory in config.directories]
 
     @property
@@ -71,7 +74,16 @@ class SnapshotFiles:
                     if os.fstat(fd).st_dev != os.fstat(replica).st_dev:
                         for made in (private / FILES, private, private / ".."):
                             sync_folder(made)
-        replace_file(self.record, encode_slot(record, 0))
+        self._reserve_spare()
+        with regular_file(self._spare, os.O_WRONLY) as fd:
+            write_all(fd, encode_slot(record, 0), 0)
+            os.fsync(fd)
+        self._spare.rename(self.record)
+        sync_folder(self._folder)
+
+    def _reserve_spare(self) -> None:
+        if not self._spare.exists():
+            reserve(self._spare, bytes(SLOT_BYTES))
 
     @contextmanager
     def logs(self, flags: int = os.O_RDWR) -> Iterator[list[OpenUndoLog]]:
@@ -120,11 +132,10 @@ class SnapshotFiles:
             check_copies(copies, self._folder / SNAPSHOT_SUM)  # Somebody may have changed them while they were read.
 
     def give_up(self) -> None:
-        """Invalidate the snapshot by deleting its record, so that the replica may change without
-        it. Durable on return.
-        """
+        """Invalidate the snapshot by taking its record away, so that the replica may change. Durable on return."""
         if self.record.exists():
-            self.record.unlink(missing_ok=True)
+            with suppress(FileNotFoundError):
+                self.record.rename(self._spare)
             sync_folder(self._folder)
 
     def remove(self) -> None:
@@ -134,6 +145,8 @@ class SnapshotFiles:
         for place in self.places:
             with suppress(OSError):
                 remove_private(place, FILES)
+        with suppress(OSError):
+            self._reserve_spare()
 
     def _enter(self, stack: ExitStack) -> list[Path]:
         """Open each directory's private snapshot folder on `stack`, and return the paths of the files in them."""

@@ -47,6 +47,7 @@ from farmd.mirror.node.local.files import AgentFiles, core_settings
 from farmd.mirror.node.local.journal import NodeJournal
 from farmd.mirror.node.local.own_files import OwnFiles
 from farmd.mirror.node.local.snapshot import ReplicaSnapshot
+from farmd.mirror.node.marking import Marking, read_marks
 from farmd.mirror.node.monitors.no_primary import PrimaryMonitor
 from farmd.mirror.node.monitors.old_application import OldApplication
 from farmd.mirror.node.monitors.programs import who_is_cut_off
@@ -138,7 +139,10 @@ class Agent:
             self.resync, self.primary, self.post, self._connection_tasks, self.submit, self._epoch
         )
         settings = core_settings(config, has_module=config.has_module(folder))
-        self.core = MirrorCore(settings, files.record.record, lambda: random.SystemRandom().randrange(1, 1 << 64))
+        self.core = MirrorCore(
+            settings, files.record.record, lambda: random.SystemRandom().randrange(1, 1 << 64), read_marks(folder)
+        )
+        self.marking = Marking(self)
 
     def prepare(self) -> None:
         """Listen on the mirror's port, and recover the activity log's journal, noting whether it is usable.
@@ -160,6 +164,9 @@ class Agent:
         self._tasks.start(self.throttle.run())
         self._tasks.start(self.primary.watch(self.publish_event))
         self._tasks.start(self._watch_directories())
+        self._tasks.start(self.marking.watch_writes(self.primary.stats))
+        self._tasks.start(self.marking.keep_storing())
+        self._tasks.start(self.marking.keep_noting())
         self._tasks.start(disk.watch_room(self.config, self.folder, self.files.image, self.post))
         try:
             await self._carry_out_all(self.core.tick(boot_ns()))
@@ -238,6 +245,10 @@ class Agent:
                 await self._recover()
             case do.Persist():
                 self._persist(command)
+            case do.StoreMarks():
+                self.marking.store(command)
+            case do.NoteMarks():
+                self.marking.note(command)
             case do.ClaimRegister() | do.ReadRegister():
                 self._tasks.start(self._ask_arbiter(command))
             case do.Connect():
@@ -278,6 +289,7 @@ class Agent:
                 self.journal.mark_unsynced_data()
             case do.ClearActivityLog():
                 self.journal.clear()
+                self.snapshot.forget_failure()
             case do.PublishEvent():
                 self.publish_event(command)
             case do.RequestDone() | do.RequestRefused():
@@ -348,6 +360,7 @@ class Agent:
         self.is_mounting = False
         self.journal.forget_bypass()
         self.own_files.forget()
+        self.snapshot.forget_failure()
         if must_sync:
             self._tasks.start(self._sync_received())
 
@@ -358,7 +371,8 @@ class Agent:
         waits twice `peer_timeout_s`, and then tries again.
         """
         has_snapshot = await self.snapshot.make(command.before, self._stale_since_s(command.before))
-        self.secondary.why_not_receiving = await self.own_files.set_aside(self.config.peer_timeout_s)
+        why_not = await self.own_files.set_aside(self.config.peer_timeout_s)
+        self.secondary.why_not_receiving = why_not or str(self.snapshot.finding or "")
         self.secondary.receiving = has_snapshot and not self.secondary.why_not_receiving
 
     def _stale_since_s(self, record: MirrorRecord | None) -> int:
@@ -495,10 +509,14 @@ class Agent:
         """Pass `request` to the state machine, and wait up to `timeout_s` until it is done.
 
         Raises its refusal, or TimedOut; a timeout does not cancel the request. If only this node's own files keep a
-        resync from beginning, a `GiveUp` just releases those, without the state machine.
+        resync from beginning, a `GiveUp` just releases those, without the state machine. The same holds for the
+        snapshot of a target.
         """
         if isinstance(request, GiveUp) and self.own_files.finding:  # Only these files keep the resync from beginning.
             self.own_files.forget()
+            return
+        if isinstance(request, GiveUp) and self.snapshot.finding and self.core.phase is MirrorPhase.TARGET:
+            self.snapshot.waive()
             return
         answer = asyncio.get_running_loop().create_future()
         self._requests[id(request)] = request, answer

@@ -56,8 +56,8 @@ _SNAPSHOT_CHECK_S = 0.2
 _DISK_ERRORS = (errno.EIO, errno.EUCLEAN, errno.EBADMSG, errno.ENOMEM)
 """How file systems report a bad disk. ext4 says ENOMEM for a block beyond the end of a disk that has shrunk."""
 _TRIES_FOR_ROOM = 3
-"""The status reports a full target after this many resyncs in a row have failed on a full disk. After the first
-failure the target removes its snapshot, which may make room."""
+"""The status reports a full target after this many resyncs in a row have failed on a full disk. A single failure
+may have met a disk that was full only for a moment."""
 _NOT_IN_USE = (MirrorPhase.WAITING, MirrorPhase.TARGET, MirrorPhase.SECONDARY)
 _PEER_MAY_LACK_ANYTHING = (Cause.FIRST, Cause.FORCED)
 """After a first or forced promotion the two replicas may be unrelated, so the activity log may lack differences.
@@ -93,7 +93,7 @@ async def agent_status(agent: Agent) -> AgentStatus:
         "half_synced": status.record.half_synced,
         "has_snapshot": may_restore_snapshot(agent),
         "snapshot": agent.snapshot.shown if status.record.is_mixed else None,
-        "snapshot_trouble": agent.snapshot.lost or agent.snapshot.at_risk,
+        "snapshot_trouble": agent.snapshot.lost or str(agent.snapshot.finding or agent.snapshot.at_risk),
         "split": status.split_brain,
         "newer": status.newer,
         "full": status.full,
@@ -164,6 +164,8 @@ def _explain_state(agent: Agent, status: MirrorStatus) -> Why:
         return Why("in sync, but its file system takes no changes")
     if status.phase is MirrorPhase.SECONDARY and agent.failover.why_unready():
         return Why("in sync, but not ready for a failover")
+    if status.phase is MirrorPhase.TARGET and agent.snapshot.finding:
+        return Why("the resync waits, so that this replica's last consistent state is kept")
     is_dropped = status.phase is MirrorPhase.WAITING and not (status.record.consistent or status.connected)
     if (is_dropped or status.phase is MirrorPhase.TARGET) and why_unwritable(agent.config, agent.folder):
         # Each resync that fails ends the connection. The core would report progress, or a peer that is down.
@@ -226,6 +228,7 @@ def _findings(agent: Agent, *, in_sync: bool, connected: bool) -> AgentStatus:
     of_data = [
         _lack_of_room(agent),
         agent.own_files.finding,
+        agent.snapshot.finding,
         _secondarys_disk_finding(agent, in_sync=in_sync),
         REPLICAS_DIFFER(cause=differences) if differences else None,
     ]

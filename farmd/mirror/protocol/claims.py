@@ -35,6 +35,8 @@ from farmd.model.mirror.arbiter import Claim, ClaimReason, Register, RegisterAns
 from farmd.model.mirror.generation import BLANK, Cause, Generation, knows
 from farmd.model.runtime.events import MirrorEventType
 
+_RESTORED = "the arbiter remembers later writes of this node, so its server was restored to an earlier moment"
+
 
 def claim_register(state: MirrorState, now_ns: int, reason: ClaimReason) -> None:
     """Ask the arbiter to grant this node a new generation, for `reason`, or repeat a claim that is still unsettled.
@@ -53,14 +55,14 @@ def ask_arbiter(state: MirrorState, now_ns: int) -> None:
     """Send the arbiter this node's unsettled claim of a new generation, and schedule a retry after `claim_retry_ns`.
 
     If this node no longer wants to be primary, only read the arbiter's register instead. Without an unsettled claim,
-    only cancel the retry.
+    only cancel the retry, unless a promotion waits for a reading.
     """
-    if state.record.claim is None:
+    if state.record.claim is None and not state.is_reading_for_promotion:
         state.claim_at_ns = FAR_NS
         return
     state.claim_at_ns = now_ns + state.settings.claim_retry_ns
-    if _wants_register(state):
-        state.out.append(ClaimRegister(state.record.claim, requested=state.promotion is not None))
+    if state.record.claim is not None and _wants_register(state):
+        state.out.append(ClaimRegister(state.record.claim, state.promotion is not None, state.marks.own))
     else:
         # Sending the old claim again could succeed and lock out the peer, whose replica may be newer.
         state.out.append(ReadRegister())
@@ -102,7 +104,9 @@ def _denied_to_primary(state: MirrorState, now_ns: int, claim: Claim, register: 
         claim_by_force(state, now_ns, ClaimReason.ALONE, register)
         return
     state.persist(claim=None)
-    if register.generation.epoch < state.record.generation.epoch:
+    if state.is_behind(register):
+        step_down(state, _RESTORED)
+    elif register.generation.epoch < state.record.generation.epoch:
         # Beside a peer in sync this node acknowledges nothing alone. It rewrites the register after its next reading.
         if state.peer_sync is not PeerSync.SYNCED:
             lost = "the arbiter has lost the register"
@@ -126,12 +130,20 @@ def on_register(state: MirrorState, now_ns: int, register: Register) -> None:
     node takes that reading for a denial.
     """
     claim = state.record.claim
-    if claim is None and _is_overruled(state, register):
+    if state.is_primary and state.is_behind(register):
+        step_down_if_restored(state, register)
+    elif claim is None and _is_overruled(state, register):
         step_down(state, f"the arbiter says that {state.peer_name} has taken over")
     elif claim is None:
         _claim_if_register_is_lost(state, now_ns, register)
     elif register.generation != claim.expected and not _wants_register(state):
         on_answer(state, now_ns, claim, RegisterAnswer(register.generation == claim.new, register))
+
+
+def step_down_if_restored(state: MirrorState, register: Register) -> None:
+    """End a primary that was restored together with its memory, and so has made no claim since."""
+    if state.is_primary and state.is_behind(register):
+        step_down(state, _RESTORED)
 
 
 def _is_overruled(state: MirrorState, register: Register) -> bool:
@@ -211,13 +223,16 @@ def drop_outdated_claim(state: MirrorState) -> None:
     The peer has then moved the register past the generation that the claim expects. A promotion that waits for the
     claim is refused. A forced claim stays, and so does that of a promotion with `--accept stale` while the peer is not
     primary.
+
+    A claim whose generation the peer knows is dropped, too: this node has begun it once, and was restored since.
     """
     claim, peer_hello = state.record.claim, state.peer_hello
-    if claim is None or peer_hello is None or peer_hello.generation in (claim.expected, claim.new):
+    if claim is None or peer_hello is None or peer_hello.generation == claim.expected:
         return
     if state.accepts(Accept.STALE) and not peer_hello.primary:
         return  # The administrator accepts that loss. After the arbiter's denial this node claims by force.
-    if knows(peer_hello.history, claim.expected) and not knows(peer_hello.history, claim.new) and not claim.forced:
+    is_used_up = knows(peer_hello.history, claim.new)
+    if is_used_up or (knows(peer_hello.history, claim.expected) and not claim.forced):
         state.persist(claim=None)
         state.claim_at_ns = FAR_NS
         if state.phase is MirrorPhase.CLAIMING:

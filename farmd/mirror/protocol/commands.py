@@ -17,9 +17,10 @@ from dataclasses import dataclass
 from farmd.base.errors import FarmError
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.messages import MirrorMessage
-from farmd.mirror.protocol.record import MirrorRecord
+from farmd.mirror.protocol.record import MirrorRecord, NodeMarks
 from farmd.mirror.protocol.requests import MirrorRequest
 from farmd.model.mirror.arbiter import Claim
+from farmd.model.mirror.generation import Generation
 from farmd.model.runtime.events import MirrorEventType
 
 
@@ -36,12 +37,32 @@ class Persist:
 
 
 @dataclass(frozen=True, slots=True)
+class StoreMarks:
+    """Write the node's marks. Event: MarksStored, for these or for later ones."""
+
+    marks: NodeMarks
+
+
+@dataclass(frozen=True, slots=True)
+class NoteMarks:
+    """Raise the marks in the register, if it names `generation`. Event: MarksNoted, for these or for later ones."""
+
+    generation: Generation
+    holder_mark: int
+    standby_mark: int
+    is_routine: bool = False
+    """The peer is in sync, and remembers the marks, too. After one such note, the next may wait."""
+
+
+@dataclass(frozen=True, slots=True)
 class ClaimRegister:
     """Send a claim to the arbiter. Event: ClaimAnswered, or none."""
 
     claim: Claim
     requested: bool
     """The claim carries out a request to promote, or the peer's handover: see `arbiter.decide_by_operator`."""
+    mark: int = 0
+    """This node's mark: see `arbiter.decide`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -214,6 +235,8 @@ class StopAgent:
 MirrorCommand = (
     Recover
     | Persist
+    | StoreMarks
+    | NoteMarks
     | ClaimRegister
     | ReadRegister
     | Connect

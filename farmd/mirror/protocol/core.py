@@ -49,6 +49,10 @@ if the administrator promotes the right node.
     a promotion without `--accept stale`. It can still become primary: with that option, or before it has met the peer.
     As primary it overwrites the peer's replica only if that replica is not consistent. If the peer's replica is
     consistent, the two nodes have a split brain (rule 7).
+11. *Marks.* While applications write, each node raises its mark, which the peer and the register remember (`marks`). A
+    node whose mark is lower than the peer remembers is restored, as in rule 10. If it is lower than the register
+    remembers, its claim is denied. The last mark may not have left the node. So after a boot, farmd's own request to
+    promote also needs the peer's word, unless a shared register exists, and this node had resigned or served alone.
 
 **Why it is safe.** Say node A acknowledges alone in generation 5. The arbiter granted its claim from 4 to 5, so the
 register is at 5 or later. Node B has 4, or an older or half-synced replica. So B cannot become primary (rule 2) until A
@@ -63,7 +67,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from farmd.base.phrases import counted
-from farmd.mirror.protocol import claims, execution, resigning, source, tally, target
+from farmd.mirror.protocol import claims, execution, marks, resigning, source, tally, target
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.commands import Connect, Disconnect, MirrorCommand, Recover, StopAgent
 from farmd.mirror.protocol.events import (
@@ -76,6 +80,8 @@ from farmd.mirror.protocol.events import (
     DisksSynced,
     Flushed,
     LocalFailure,
+    MarksNoted,
+    MarksStored,
     MirrorInput,
     PeerConnected,
     PeerLost,
@@ -91,10 +97,11 @@ from farmd.mirror.protocol.events import (
     ResyncSent,
     ServingEnded,
     VerifyEnded,
+    Written,
 )
 from farmd.mirror.protocol.handshake import HandshakeResult, shake_hands
 from farmd.mirror.protocol.messages import BecomeTarget, Consistent, Done, Hello, MirrorMessage, Resigned, TargetReady
-from farmd.mirror.protocol.record import MirrorRecord
+from farmd.mirror.protocol.record import MirrorRecord, NodeMarks
 from farmd.mirror.protocol.refusals import half_synced, listed, wrong_role
 from farmd.mirror.protocol.requests import Accept
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorSettings, MirrorState, PeerSync
@@ -102,20 +109,28 @@ from farmd.mirror.protocol.status import MirrorStatus, status_of
 from farmd.model.mirror.generation import knows
 from farmd.model.runtime.events import MirrorEventType
 
+_FIRST = NodeMarks()
+
 
 class MirrorCore:
     """One node's core. `handle` and `tick` take the time and return the commands for the agent, in order."""
 
-    def __init__(self, settings: MirrorSettings, record: MirrorRecord | None, draw_tag: Callable[[], int]) -> None:
+    def __init__(
+        self,
+        settings: MirrorSettings,
+        record: MirrorRecord | None,
+        draw_tag: Callable[[], int],
+        stored: NodeMarks = _FIRST,
+    ) -> None:
         """Start from the `record` on the node's disk, which is None if this node was never part of the mirror.
 
-        `draw_tag` returns a random number for each new generation. Raises ValueError if `record` belongs to another
-        mirror or node.
+        `draw_tag` returns a random number for each new generation. `stored` are the marks on the disk. Raises
+        ValueError if `record` belongs to another mirror or node.
         """
         record = record or MirrorRecord(settings.mirror, settings.me)
         if (record.mirror, record.node) != (settings.mirror, settings.me):
             raise ValueError("the record on disk belongs to another mirror or to the other node")
-        self._state = MirrorState(settings, record, draw_tag)
+        self._state = MirrorState(settings, record, draw_tag, stored, stored.shared)
         self._state.out.append(Recover())
 
     def handle(self, now_ns: int, event: MirrorInput) -> list[MirrorCommand]:
@@ -139,6 +154,7 @@ class MirrorCore:
                 self._act_on_peer(now_ns)
             case RegisterRead():
                 claims.on_register(state, now_ns, event.register)
+                execution.on_register(state, event.register)
                 self._act_on_peer(now_ns)
             case ChangedToOperator():
                 claims.on_changed_to_operator(state, now_ns, event.generation)
@@ -227,6 +243,13 @@ class MirrorCore:
                 source.on_disputed(self._state, is_disputed=event.is_disputed)
             case ReplicaTouched():
                 target.on_touched(self._state, event.path)
+            case Written():
+                marks.raise_own(self._state)
+            case MarksStored():
+                marks.on_stored(self._state, event.marks)
+                target.confirm_if_durable(self._state)
+            case MarksNoted():
+                claims.step_down_if_restored(self._state, event.register)
             case DiskSpace():
                 self._on_disk_space(now_ns, is_full=event.is_full)
             case DiskFailed():
@@ -291,7 +314,7 @@ class MirrorCore:
                     # `TargetReady` or `Consistent` instead, and keeps the deadline.
                     state.peer_due_ns = FAR_NS
                 self._act_on_peer(now_ns)
-                execution.on_hello(state)
+                execution.on_hello(state, now_ns)
             case BecomeTarget():
                 claims.drop_outdated_claim(state)
                 if self._handshake() is HandshakeResult.TARGET:
@@ -406,6 +429,7 @@ class MirrorCore:
         if state.phase is not MirrorPhase.STOPPED:
             resigning.resign_if_due(state, now_ns)
         if state.phase not in {MirrorPhase.STARTING, MirrorPhase.STOPPED}:
+            marks.update(state)
             state.send_hello_if_changed()
         elif state.phase is MirrorPhase.STOPPED and state.out and state.session is not None:
             state.out.append(Disconnect(state.session, "this node stops"))

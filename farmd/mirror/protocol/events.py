@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from farmd.mirror.protocol.messages import MirrorMessage
-from farmd.mirror.protocol.record import MirrorRecord
+from farmd.mirror.protocol.record import MirrorRecord, NodeMarks
 from farmd.mirror.protocol.requests import MirrorRequest
 from farmd.model.mirror.arbiter import Claim, Register, RegisterAnswer
 from farmd.model.mirror.generation import Generation
@@ -63,6 +63,25 @@ class ClaimAnswered:
 @dataclass(frozen=True, slots=True)
 class RegisterRead:
     """The arbiter has reported what its register holds."""
+
+    register: Register
+
+
+@dataclass(frozen=True, slots=True)
+class Written:
+    """Applications have changed or synced files since the last such event."""
+
+
+@dataclass(frozen=True, slots=True)
+class MarksStored:
+    """The marks of a StoreMarks are durable."""
+
+    marks: NodeMarks
+
+
+@dataclass(frozen=True, slots=True)
+class MarksNoted:
+    """A NoteMarks ended, and the arbiter holds `register`."""
 
     register: Register
 
@@ -198,6 +217,9 @@ MirrorInput = (
     | PeerLost
     | ClaimAnswered
     | RegisterRead
+    | Written
+    | MarksStored
+    | MarksNoted
     | ChangedToOperator
     | ResyncSent
     | CheckpointEnded

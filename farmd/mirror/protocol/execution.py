@@ -60,19 +60,35 @@ def _promote(state: MirrorState, now_ns: int, request: Promote) -> None:
     if record.claim is None and (not record.consistent or request.accept is Accept.FIRST):
         # This replica does not fulfil rule 2 in `core`: only the administrator's word makes it the mirror's data.
         claims.claim_by_force(state, now_ns, ClaimReason.START)
-    else:
+    elif request.by_person or not state.needs_peer_to_start:
         claims.claim_register(state, now_ns, ClaimReason.START)
+    elif record.claim is None and not state.settings.by_operator:
+        claims.ask_arbiter(state, now_ns)  # It only reads: see `on_register`.
+    else:
+        state.refuse_promotion(refusals.unconfirmed(state))
 
 
-def on_hello(state: MirrorState) -> None:
+def on_register(state: MirrorState, register: Register) -> None:
+    """Refuse a promotion that needs the absent peer. If `register` would deny it anyway, give that reason."""
+    if not state.is_reading_for_promotion:
+        return
+    would_deny = register.generation != state.record.generation or state.is_behind(register)
+    state.refuse_promotion(refusals.denied(state, register) if would_deny else refusals.unconfirmed(state))
+
+
+def on_hello(state: MirrorState, now_ns: int) -> None:
     """Refuse a promotion under way, if the peer's `Hello` shows only now that this server was set back in time.
 
-    That happens when a VM snapshot is restored. A promotion with `--accept stale` goes on.
+    That happens when a VM snapshot is restored. A promotion with `--accept stale` goes on. A promotion that
+    lacked only the peer's word begins anew.
     """
     request = state.promotion
     if request is None or state.phase is not MirrorPhase.CLAIMING:
         return
-    if request.accept < Accept.STALE and state.record.consistent and state.is_restored:
+    if state.is_reading_for_promotion:
+        state.phase, state.promotion = MirrorPhase.WAITING, None
+        _promote(state, now_ns, request)
+    elif request.accept < Accept.STALE and state.record.consistent and state.is_restored:
         state.refuse_promotion(refusals.restored(state))
 
 

@@ -10,7 +10,7 @@ from enum import StrEnum
 from functools import partial
 from typing import Annotated, Any
 
-from farmd.base.net.codec import WireForm, from_json, to_json
+from farmd.base.net.codec import SPARSE, WireForm, from_json, to_json
 from farmd.base.net.declared import Declared
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.mirror.generation import MAX_HISTORY, Cause, Generation, History, HistoryEntry
@@ -55,6 +55,7 @@ _Generation = Annotated[
         lambda row: Generation(*(_unsigned(number, 64) for number in row)),
     ),
 ]
+_Mark = Annotated[int, WireForm(int, partial(_unsigned, bits=32))]
 _HISTORY_ROW: Any = tuple[_Generation, NodeId, int, Cause]
 _History = Annotated[History, WireForm(_write_history, _read_history)]
 
@@ -88,14 +89,18 @@ class Hello(CoreMessage, name="hello"):
     """The node's disk hangs. The node does not become a target until the disk answers."""
     touched: bool = False
     """Programs may have changed the node's replica without the mirror."""
+    mark: Annotated[_Mark, SPARSE] = 0
+    """The node's durable `NodeMarks.shared`. Release 7227c079 sends none."""
+    seen: Annotated[_Mark, SPARSE] = 0
+    """The node's `NodeMarks.seen`: the `mark` that it remembers of its peer."""
 
     def is_restored(self, other: Hello) -> bool:
         """Return whether this message's sender is new, or its server was set back to an earlier state.
 
         That shows in its `tally`, a counter that both nodes raise together: it is two or more behind that in the peer's
-        message `other`.
+        message `other`. Or its `mark` is lower than the peer remembers it.
         """
-        return self.tally + RESTORED_GAP <= other.tally
+        return self.tally + RESTORED_GAP <= other.tally or 0 < self.mark < other.seen
 
 
 class BecomeTarget(CoreMessage, name="become_target"):

@@ -92,6 +92,24 @@ class MirrorRecord:
         return self.gave_up_mixed if self.generation == BLANK else self.half_synced
 
 
+@dataclass(frozen=True, slots=True)
+class NodeMarks:
+    """What shows a restore of this node or its peer (rule 11 in `core`).
+
+    The marks change every second, and nothing waits for them. So they have a file of their own.
+    """
+
+    own: int = 1
+    """This node's mark. The register is compared with it."""
+    shared: int = 1
+    """What `own` was when the replicas were last in sync. The peer's `seen` is compared with it: a restored node that
+    serves alone raises `own`, and must not catch up that way."""
+    seen: int = 0
+    """The peer's mark when the replicas were last in sync."""
+    boot: str = ""
+    """The last boot of this server in which the node was primary, or the peer found no sign of a restore."""
+
+
 class RecordDamaged(Exception):
     """Something was written, but neither slot can be read. The text says why."""
 

@@ -26,8 +26,10 @@ from farmd.findings.catalogue.roles import (
     REPLICA_DIFFERS,
     REPLICA_HALF_SYNCED,
     REPLICA_IS_NEW,
+    REPLICA_OLDER_THAN_REGISTER,
     REPLICA_RESTORED,
     REPLICA_STALE,
+    REPLICA_UNCONFIRMED,
     REPLICAS_DIVERGED,
     SUCCESSOR_AWAITS_ARBITER,
     SUCCESSOR_LOST,
@@ -66,7 +68,9 @@ def _and_promote_it(state: MirrorState) -> str:
 
 
 def denied(state: MirrorState, register: Register) -> FarmError:
-    """Return the refusal of a promotion because `register` does not name this replica's generation."""
+    """Return the refusal of a promotion because `register` names another generation, or a higher mark."""
+    if state.is_behind(register):
+        return REPLICA_OLDER_THAN_REGISTER.error(peer=state.peer_name, accept=Accept.STALE.word)
     if register.generation == BLANK and (newer_hello := state.newer_peer) is not None:  # A new arbiter knows less.
         register = Register(newer_hello.generation, newer_hello.node)
     own, registered = state.record.generation, register.generation
@@ -117,6 +121,11 @@ def restored(state: MirrorState) -> FarmError:
             f"that replica; then run `promote` on {peer}, and repeat it with the --accept that its refusal names"
         )
     return REPLICA_RESTORED.error(peer=peer, remedy=step, back=back, accept=Accept.STALE.word)
+
+
+def unconfirmed(state: MirrorState) -> FarmError:
+    """Return the refusal of farmd's own promotion because only the absent peer could rule out a restore."""
+    return REPLICA_UNCONFIRMED.error(peer=state.peer_name, accept=Accept.STALE.word)
 
 
 def _look_first(state: MirrorState) -> str:

@@ -7,7 +7,7 @@ is promoted; 2. the primary acknowledges one more write, which the target never 
 
 from __future__ import annotations
 
-from farmd.mirror.protocol import claims
+from farmd.mirror.protocol import claims, marks
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.commands import Disconnect, MarkEverything, StartResync
 from farmd.mirror.protocol.messages import BecomeTarget, Consistent, Done, Hello, Plan
@@ -178,6 +178,7 @@ def on_consistent(state: MirrorState, now_ns: int, message: Consistent) -> None:
     state.peer_sync, state.peer_due_ns, state.step_down_at_ns = PeerSync.SYNCED, FAR_NS, FAR_NS
     state.persist(bases=frozenset(), peer_stale=False)
     if is_resynced:
+        marks.raise_own(state)  # The register then knows every snapshot in which this node believes that it is alone.
         state.publish(
             MirrorEventType.RESYNC_DONE, f"{state.peer_name} is up to date", generation=str(message.generation)
         )

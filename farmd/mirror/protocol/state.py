@@ -21,7 +21,7 @@ from farmd.mirror.protocol.commands import (
     SetGate,
 )
 from farmd.mirror.protocol.messages import Done, Hello, MirrorMessage
-from farmd.mirror.protocol.record import MirrorRecord
+from farmd.mirror.protocol.record import MirrorRecord, NodeMarks
 from farmd.mirror.protocol.requests import Accept, Demote, MirrorRequest, Promote, Stop
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.mirror.arbiter import Claim, Register
@@ -57,6 +57,8 @@ class MirrorSettings:
     """The mirror's name, for the commands in advice to people."""
     has_module: bool = False
     """A module runs the mirror. Advice then points to `farmctl status`: only farmd knows the module's part."""
+    boot: str = "unknown"
+    """Names this boot of the server. A restore of its disk begins another one."""
 
 
 class MirrorPhase(StrEnum):
@@ -84,7 +86,7 @@ ROLE_TRANSITIONS: Transitions = {
     (MirrorPhase.WAITING, MirrorPhase.CLAIMING): "request to promote, or the peer has handed over",
     (MirrorPhase.CLAIMING, MirrorPhase.PRIMARY): "claim granted",
     (MirrorPhase.CLAIMING, MirrorPhase.WAITING): (
-        "claim denied, new arbiter, disk fails, or the node learns that it was restored to an older state"
+        "claim denied, new arbiter, disk fails, or the node was or may have been restored to an older state"
     ),
     (MirrorPhase.PRIMARY, MirrorPhase.RESIGNING): "demote, swap, stop",
     (MirrorPhase.PRIMARY, MirrorPhase.WAITING): "steps down, or its disk fails",
@@ -135,6 +137,10 @@ class MirrorState:
     """The record is durable once the agent has carried out the commands in `out`."""
     draw_tag: Callable[[], int]
     """Returns 64 random bits, not 0: the tag of a generation that this node begins."""
+    marks: NodeMarks
+    """The newest marks, which may not be durable yet."""
+    shown_mark: int
+    """The mark for the `Hello`. It is durable, or the peer remembers it already."""
     out: list[MirrorCommand] = field(default_factory=list)
     """The commands for the event that is being handled, in order."""
     phase: MirrorPhase = MirrorPhase.STARTING
@@ -194,6 +200,8 @@ class MirrorState:
     `next_wakeup_ns` leaves this time out: each event and tick checks it."""
     done_to_confirm: Done | None = None
     """The primary's `Done`. The target flushes its replica before it answers `Consistent`."""
+    is_done_flushed: bool = False
+    """That flush has ended."""
     last_flush: int = 0
     """The number of the last Flush. The core ignores the end of an earlier Flush, which may have missed later data."""
     tally_goal: int | None = None
@@ -230,10 +238,40 @@ class MirrorState:
     def is_restored(self) -> bool:
         """Whether this node is new, or its whole server was set back to an earlier state (rule 10 in `core`).
 
-        Its tally is then two or more behind that of a peer that has a replica, even a half-synced replica.
+        Its tally or its mark then shows that to a peer that has a replica, even a half-synced replica.
         """
         peer_hello = self.peer_hello or self.earlier_hello
         return peer_hello is not None and peer_hello.generation != BLANK and self.hello().is_restored(peer_hello)
+
+    @property
+    def is_confirmed(self) -> bool:
+        """Whether this node has been primary since its server booted, or has met a peer that found no restore."""
+        if self.marks.boot == self.settings.boot or self.is_primary:
+            return True
+        theirs = self.peer_hello
+        is_peer = theirs is not None and (theirs.mirror, theirs.node) == (self.record.mirror, self.settings.peer)
+        return is_peer and not self.is_restored
+
+    @property
+    def needs_peer_to_start(self) -> bool:
+        """Whether only the peer could tell this replica from one that was restored from a snapshot (rule 11 in `core`).
+
+        The register can tell, too, if the record was written while the peer lacked writes, or after this node had
+        resigned. Any later write then comes with a note in the register, or with a new generation.
+        """
+        has_resigned = self.served_last and not self.record.was_primary
+        can_register_tell = not self.settings.by_operator and (self.record.peer_stale or has_resigned)
+        return not (self.is_confirmed or can_register_tell)
+
+    @property
+    def is_reading_for_promotion(self) -> bool:
+        """Whether a promotion that `needs_peer_to_start` reads the register, for the best reason to refuse."""
+        return self.phase is MirrorPhase.CLAIMING and self.record.claim is None
+
+    def is_behind(self, register: Register) -> bool:
+        """Return whether `register` names this replica's generation, and remembers a higher mark of this node."""
+        is_same = register.generation == self.record.generation
+        return is_same and register.is_ahead_of(self.settings.me, self.marks.own)
 
     @property
     def newer_peer(self) -> Hello | None:
@@ -332,6 +370,8 @@ class MirrorState:
             tally=record.tally,
             hangs=self.disk_hangs,
             touched=self.is_touched,
+            mark=self.shown_mark,
+            seen=self.marks.seen,
         )
 
     def flush(self) -> None:

@@ -42,17 +42,26 @@ def on_become_target(state: MirrorState, message: BecomeTarget) -> None:
 def on_done(state: MirrorState, message: Done) -> None:
     """Flush this replica after the primary's `Done`: it counts as consistent only when it is durable."""
     if state.phase in {MirrorPhase.TARGET, MirrorPhase.SECONDARY}:
-        state.done_to_confirm = message
+        state.done_to_confirm, state.is_done_flushed = message, False
         state.flush()
 
 
 def on_flushed(state: MirrorState) -> None:
+    """Note that the replica is durable, and complete the resync if nothing else is missing."""
+    state.is_done_flushed = True
+    confirm_if_durable(state)
+
+
+def confirm_if_durable(state: MirrorState) -> None:
     """Complete a resync after its flush: record the replica as consistent, clear the activity log, and tell the peer.
 
-    Does nothing unless a `Done` of the primary waits for its confirmation.
+    Does nothing unless a `Done` of the primary waits for its confirmation. A node that was restored also waits until
+    its mark has caught up: after a crash it would else look restored again.
     """
     done = state.done_to_confirm
     if done is None or state.phase not in {MirrorPhase.TARGET, MirrorPhase.SECONDARY}:
+        return
+    if not state.is_done_flushed or (state.peer_hello is not None and state.shown_mark < state.peer_hello.seen):
         return
     state.done_to_confirm = None
     state.persist(

@@ -14,14 +14,16 @@ from __future__ import annotations
 
 import struct
 import zlib
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.mirror.generation import BLANK, Generation
 
-_FILE = struct.Struct("<8sH6xQQQB7x16s")
-"""Magic, version, epoch, tag, moves, holder, the mirror's identity."""
+_FILE = struct.Struct("<8sH2xIQQQB3xI16s")
+"""Magic, version, the holder's mark, epoch, tag, moves, holder, the standby's mark, the mirror's identity.
+
+Release 7227c079 takes the marks for padding: it ignores them, and writes zeros."""
 _CRC = struct.Struct("<I")
 _MAGIC = b"FARMARBR"
 _VERSION = 1
@@ -63,6 +65,14 @@ class Register:
     holder: NodeId = NOBODY
     moves: int = 0
     """How often the register was changed. This count makes sure that the register never has the same value twice."""
+    holder_mark: int = 0
+    """The highest mark that the holder has noted in this generation: see `farmd.mirror.protocol.marks`."""
+    standby_mark: int = 0
+    """The highest mark of the other node that the holder has noted."""
+
+    def is_ahead_of(self, node: NodeId, mark: int) -> bool:
+        """Return whether `node` once had a higher mark than `mark`, so that it was restored. Mark 0 is unknown."""
+        return 0 < mark < (self.holder_mark if node == self.holder else self.standby_mark)
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,19 +83,37 @@ class RegisterAnswer:
     register: Register
 
 
-def decide(register: Register, claim: Claim, node: NodeId) -> RegisterAnswer:
+def decide(register: Register, claim: Claim, node: NodeId, mark: int = 0) -> RegisterAnswer:
     """Grant or deny the `claim` of `node` to the `register` that both nodes share, and return the resulting register.
 
     A claim needs a higher epoch, and must be forced or expect the register's generation. A claim that was granted
     before is granted again: the first answer may have been lost. The caller makes the result durable before it answers.
+
+    A node whose `mark` is behind the register lacks writes of that generation, so only a new forced claim helps it.
     """
+    is_restored = register.is_ahead_of(node, mark)
     if register.generation == claim.new:
-        return RegisterAnswer(True, register)
-    matches = register.generation == claim.expected
+        return RegisterAnswer(not is_restored, register)
+    matches = register.generation == claim.expected and not is_restored
     newer = claim.new.epoch > register.generation.epoch
     if newer and (matches or claim.forced):
         return RegisterAnswer(True, Register(claim.new, node, register.moves + 1))
     return RegisterAnswer(False, register)
+
+
+def with_marks(register: Register, generation: Generation, holder_mark: int, standby_mark: int) -> Register:
+    """Return `register` with the marks that the primary of `generation` notes. No mark falls.
+
+    A register that names another generation stays as it is.
+    """
+    raised = replace(
+        register,
+        holder_mark=max(register.holder_mark, holder_mark),
+        standby_mark=max(register.standby_mark, standby_mark),
+    )
+    if register.generation != generation or raised == register:
+        return register
+    return replace(raised, moves=register.moves + 1)
 
 
 def decide_by_operator(register: Register, claim: Claim, node: NodeId, *, requested: bool) -> RegisterAnswer:
@@ -117,7 +145,8 @@ def own_register_after(register: Register, generation: Generation, node: NodeId)
 def encode_register(mirror: bytes, register: Register) -> bytes:
     """Serialize the `register` of `mirror` with a checksum, for a file or a store. The inverse of `decode_register`."""
     generation = register.generation
-    body = _FILE.pack(_MAGIC, _VERSION, generation.epoch, generation.tag, register.moves, register.holder, mirror)
+    claimed = (generation.epoch, generation.tag, register.moves, register.holder)
+    body = _FILE.pack(_MAGIC, _VERSION, register.holder_mark, *claimed, register.standby_mark, mirror)
     return body + _CRC.pack(zlib.crc32(body))
 
 
@@ -135,9 +164,9 @@ def decode_register(mirror: bytes, data: bytes) -> Register:
     body, checksum = data[: _FILE.size], _CRC.unpack(data[_FILE.size :])[0]
     if zlib.crc32(body) != checksum:
         raise ValueError("its checksum is wrong")
-    magic, version, epoch, tag, moves, holder, owner = _FILE.unpack(body)
+    magic, version, holder_mark, epoch, tag, moves, holder, standby_mark, owner = _FILE.unpack(body)
     if magic != _MAGIC or version != _VERSION:
         raise ValueError(f"it is not a register of version {_VERSION}")
     if owner != mirror:
         raise ForeignRegister("it belongs to another mirror")
-    return Register(Generation(epoch, tag), NodeId(holder), moves)
+    return Register(Generation(epoch, tag), NodeId(holder), moves, holder_mark, standby_mark)

@@ -74,10 +74,15 @@ def damaged(what: str) -> OSError:
     return OSError(errno.EUCLEAN, what)
 
 
+def reserve_bytes(disk: os.statvfs_result) -> int:
+    """Return how much of the file system `disk` an undo log leaves to others."""
+    return min(_RESERVE_BYTES, disk.f_blocks * disk.f_frsize // 20)
+
+
 def room_bytes(fd: int) -> int:
     """Return how many more bytes an undo log may take on the file system of `fd`. Raises OSError."""
     disk = os.fstatvfs(fd)
-    return max(0, disk.f_bavail * disk.f_frsize - min(_RESERVE_BYTES, disk.f_blocks * disk.f_frsize // 20))
+    return max(0, disk.f_bavail * disk.f_frsize - reserve_bytes(disk))
 
 
 class UndoFile:

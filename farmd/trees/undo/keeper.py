@@ -27,8 +27,8 @@ class Keeper:
     After a failure it lets no change pass: only the owner of the logs may decide to go on without them.
     """
 
-    def __init__(self, on_failure: Callable[[str], None] = lambda _: None) -> None:
-        """Create a keeper without undo logs. `on_failure` gets the cause if a log fails."""
+    def __init__(self, on_failure: Callable[[str, int], None] = lambda *_: None) -> None:
+        """Create a keeper without undo logs. `on_failure` gets the cause and the errno, or 0, if a log fails."""
         self._on_failure = on_failure
         self._has_failed = False
         self._lock = threading.Lock()
@@ -110,7 +110,10 @@ class Keeper:
         the caller to raise.
         """
         self._has_failed = True
-        self._on_failure(reason(error) if isinstance(error, OSError) else repr(error))
+        if isinstance(error, OSError):
+            self._on_failure(reason(error), error.errno or 0)
+        else:
+            self._on_failure(repr(error), 0)
         return _refusal()
 
 

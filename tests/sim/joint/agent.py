@@ -24,6 +24,7 @@ from farmd.mirror.node.arbitration.questions import ArbiterQuestions
 from farmd.mirror.node.arbitration.readiness import FailoverCheck
 from farmd.mirror.node.calls import AgentCalls
 from farmd.mirror.node.local.files import core_settings
+from farmd.mirror.node.marking import Marking
 from farmd.mirror.node.monitors.old_application import OldApplication
 from farmd.mirror.node.monitors.promotion_times import PromotionTimes
 from farmd.mirror.node.replication.last_verify import LastVerify
@@ -91,6 +92,11 @@ class Replicas(World):
             super().time_out(host)
         elif self.now_ns - self.heard_ns[host] > self.server(host).mirror.peer_timeout_s * SECOND:
             self.notice(host)
+
+    def take_note(self, host: Host) -> None:
+        if host.noting is not None and (its := self.server(host).agent) is not None:
+            its.marking.note(host.noting)
+            host.noting = None
 
     def acknowledged(self, host: Host, op: Op) -> None:
         super().acknowledged(host, op)
@@ -197,6 +203,7 @@ class SimAgent(agent.Agent):
                 record_if_unchanged=None,
                 lost="",
                 at_risk="",
+                finding=None,
                 shown=None,
             ),
             resync=SimpleNamespace(
@@ -212,9 +219,10 @@ class SimAgent(agent.Agent):
         self.old_application, self.failover = OldApplication(self.peer), FailoverCheck(self)
         self.resync.last_verify = LastVerify(self.config, self.peer, self.folder)
         self.arbiter = arbiters.StoreArbiter(server.world.store_for(self.process), "db", MIRROR, host.me)
-        settings = replace(core_settings(self.config), mirror=MIRROR, wall_offset_ns=0)
-        self.core = MirrorCore(settings, host.record.read(), lambda: host.world.random.getrandbits(63) + 1)
-        self.calls = _Calls(self)
+        settings = replace(core_settings(self.config), mirror=MIRROR, wall_offset_ns=0, boot=str(host.server_boot))
+        self.core = MirrorCore(settings, host.record.read(), lambda: host.world.random.getrandbits(63) + 1, host.marks)
+        self.calls, self.marking = _Calls(self), Marking(self)
+        self.process.start(self.marking.keep_noting())
         host.boot, host.arbiter = host.boot + 1, False
         host.core, host.data_path = self.core, SimDataPath(host)
         host.commands.extend(self.core.tick(server.world.now_ns))

@@ -22,7 +22,7 @@ from farmd.daemon.modules.readiness import PairReadiness
 from farmd.mirror.node.arbitration import arbiters
 from farmd.mirror.node.calls import AgentCalls
 from farmd.mirror.node.monitors.old_application import OldApplication
-from farmd.mirror.protocol.state import MirrorPhase
+from farmd.mirror.protocol.state import MirrorPhase, MirrorState
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.cluster.view import VoterSet
 from farmd.model.mirror.arbiter import Claim, Register, RegisterAnswer
@@ -85,7 +85,7 @@ def _seen_long_ago(self: Tiebreaker, now_ns: int, record: VoteRecord) -> None:
     self._seen_ns = NEVER_NS
 
 
-def _grants(register: Register, claim: Claim, node: NodeId) -> RegisterAnswer:
+def _grants(register: Register, claim: Claim, node: NodeId, mark: int = 0) -> RegisterAnswer:
     return RegisterAnswer(True, Register(claim.new, node, register.moves + 1))
 
 
@@ -163,7 +163,10 @@ HUNTS: dict[JointMutant, Hunt] = {
         _with((TakeoverMachine, "is_for_peer", lambda *_: False)), aimed.old_replica_gets_the_vote, Third.STORE, _STUCK
     ),
     _M.ANY_CLAIM: Hunt(
-        _with((arbiters, "decide", _grants)), aimed.old_replica_starts_first, Third.NODE, "without a synced write"
+        _with((arbiters, "decide", _grants), (MirrorState, "needs_peer_to_start", False)),
+        aimed.old_replica_starts_first,
+        Third.NODE,
+        "without a synced write",
     ),
     _M.MINORITY: Hunt(
         _with(

@@ -218,6 +218,7 @@ class Server:
         self.crash(self.agent_process)
         if self in self.world.pair:
             self.replica.disk.power_loss(self.world.random)
+            self.replica.server_boot += 1
         if self.system is not None:
             self.system.kill()
         self.system = None

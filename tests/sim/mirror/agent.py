@@ -19,6 +19,7 @@ from farmd.mirror.protocol.commands import (
     MarkEverything,
     MarkUnsyncedData,
     MayForget,
+    NoteMarks,
     Persist,
     PublishEvent,
     ReadRegister,
@@ -33,9 +34,10 @@ from farmd.mirror.protocol.commands import (
     StopAgent,
     StopReceiving,
     StopServing,
+    StoreMarks,
     Verify,
 )
-from farmd.mirror.protocol.events import Flushed, PeerLost, Recovered, ReplicaIsIntact
+from farmd.mirror.protocol.events import Flushed, MarksStored, PeerLost, Recovered, ReplicaIsIntact, Written
 from tests.sim.mirror.datapath import SimDataPath
 from tests.sim.mirror.jobs import checkpoint, resync, verify
 from tests.sim.mirror.ledger import Violation
@@ -73,12 +75,29 @@ def act(host: Host) -> bool:
     return True
 
 
+def keep_marks(host: Host) -> None:
+    """Take one step of what `farmd.mirror.node.marking` does beside the agent's loop."""
+    if host.core is None or host.stalled:
+        return
+    host.world.take_note(host)
+    if host.storing is not None:
+        host.marks, host.storing = host.storing, None
+        host.tell(MarksStored(host.marks))
+    elif host.has_written:
+        host.has_written = False
+        host.tell(Written())
+
+
 def _execute(host: Host, command: Step) -> None:
     data_path = host.data_path
     assert data_path is not None
     match command:
         case Persist():
             host.world.persisted(host, command.record)
+        case StoreMarks():
+            host.storing = command.marks
+        case NoteMarks():
+            host.noting = command
         case ClaimRegister() | ReadRegister():
             if host.arbiter:
                 host.world.requests.append((host, host.boot, command))

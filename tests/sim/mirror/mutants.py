@@ -89,7 +89,7 @@ class ModelFault(StrEnum):
     CHANGE_UNNOTED = "a resync's first change is not noted (rule 5)"
 
 
-def _always(register: Register, claim: Claim, node: NodeId) -> RegisterAnswer:
+def _always(register: Register, claim: Claim, node: NodeId, mark: int = 0) -> RegisterAnswer:
     return RegisterAnswer(True, Register(claim.new, node, register.moves + 1))
 
 

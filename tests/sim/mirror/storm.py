@@ -24,7 +24,7 @@ from farmd.mirror.protocol.commands import (
 )
 from farmd.mirror.protocol.requests import Accept, Demote, Promote, ResyncRequest, Stop, VerifyRequest
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
-from tests.sim.mirror import agent
+from tests.sim.mirror import agent, restores
 from tests.sim.mirror.datapath import Op, SimDataPath
 from tests.sim.mirror.disk import CELLS, Cell
 from tests.sim.mirror.jobs import make_room
@@ -108,6 +108,8 @@ class History:
             world.connect()
             world.arbitrate()
             world.time_out(host)
+            if draw < 0.01:
+                agent.keep_marks(host)
         elif data_path is not None and not self._agent(host, draw):
             self._data_path(host, data_path, draw)
 
@@ -244,11 +246,11 @@ class History:
         self.world.order(first, Promote(Accept.FIRST))
         self.settle()
 
-    def storm(self) -> None:
+    def storm(self, steps: int = STORM_STEPS) -> None:
         """Random faults for a while."""
         self.faulty = self.random.choice((0.015, 0.04, 0.08))
         self.world.busy = True
-        for _ in range(STORM_STEPS):
+        for _ in range(steps):
             self._counted_step()
         self.faulty = 0.0
         self.script = None
@@ -318,6 +320,17 @@ class History:
             for host in self.hosts
         )
 
+    def is_resting(self) -> bool:
+        """Whether nothing is under way on any node that runs, not even a mark."""
+        session = self.world.session
+        if session is not None and session.whole and not session.empty:
+            return False
+        return not any(
+            host.commands or host.inbox or host.data_path.ops or host.has_written or host.storing or host.noting
+            for host in self.hosts
+            if host.data_path is not None
+        )
+
     def run(self, until: Condition, failure: str) -> None:
         """Take steps until `until` holds. Raises Stuck if that takes too long."""
         for count in range(SETTLE_STEPS):
@@ -329,15 +342,23 @@ class History:
         raise Stuck(f"{failure}: {[str(host.phase) for host in self.hosts]}")
 
 
+def restores_in(seed: int) -> bool:
+    """Whether servers are restored from snapshots in the storms of `seed`."""
+    return seed % 7 == 6
+
+
 def play(seed: int, *, aimed: bool = False) -> Outcome:
     """Play the history of one seed. `aimed`: scripts that aim at one safeguard each, instead of random faults."""
     from tests.sim.mirror.aimed import draw_aim
 
     history = History(seed)
+    history.world.knows_operator = has_restores = restores_in(seed) and not aimed
     outcome = Outcome(seed)
     try:
         history.form()
         for _ in range(ROUNDS):
+            if has_restores:
+                restores.restore_between_storms(history)
             if aimed:
                 history.aim(draw_aim(history))
             else:

@@ -3,8 +3,6 @@
 
 from __future__ import annotations
 
-import copy
-
 import pytest
 
 from bench.models.mirror import caught
@@ -23,7 +21,8 @@ from tests.sim.mirror.datapath import SimDataPath
 from tests.sim.mirror.extentways import extents_gone
 from tests.sim.mirror.ledger import Violation
 from tests.sim.mirror.mutants import ModelFault, Mutant, mutated
-from tests.sim.mirror.storm import History, play
+from tests.sim.mirror.restores import Snapshot
+from tests.sim.mirror.storm import History, play, restores_in
 from tests.sim.mirror.world import Host
 
 BATCH = 50
@@ -49,7 +48,7 @@ def test_aimed_faults_break_nothing_either_and_take_the_ways_of_the_tables() -> 
     ):
         outcomes = [play(seed, aimed=True) for seed in range(120)]
         outcomes += [play(seed, aimed=True) for seed in (128, 151, 152)]  # More runs of verify.
-        outcomes += [play(seed) for seed in (0, 34, 212)]  # Rare ways: a primary steps down, others stop.
+        outcomes += [play(seed) for seed in (7, 11, 17)]  # Rare ways: a primary steps down, others stop.
         assert survives_a_lost_register(0)  # A secondary in sync learns a new generation.
 
     states.remove((BEGIN, MountState.REFUSING))  # The model begins so. Each mount begins where it leaves that.
@@ -84,40 +83,40 @@ def test_a_seed_always_gives_the_same_history() -> None:
 
 
 CATCHING_SEEDS = {
-    Mutant.ALONE_BEFORE_CAS: 7,
-    Mutant.CLAIM_REPLACED: 2,
-    Mutant.CONSISTENT_BEFORE_FLUSH: 25,
+    Mutant.ALONE_BEFORE_CAS: 3,
+    Mutant.CLAIM_REPLACED: 8,
+    Mutant.CONSISTENT_BEFORE_FLUSH: 13,
     Mutant.JOURNAL_CLEARED_EARLY: 9,
     Mutant.ANY_BASE: 10,
-    Mutant.OVERWRITTEN_FIRST: 33,
-    Mutant.OLD_FLUSH: 99,
-    Mutant.CLAIM_TAKEN_UP: 44,
+    Mutant.OVERWRITTEN_FIRST: 211,
+    Mutant.OLD_FLUSH: 19,
+    Mutant.CLAIM_TAKEN_UP: 34,
     Mutant.READING_BELIEVED: 3,
-    Mutant.HANDOVER_FORGOTTEN: 69,
-    Mutant.MARK_AFTER_WRITE: 1,
-    Mutant.MASK_BELIEVED: 1,
-    Mutant.EVICTED_EARLY: 7,
-    Mutant.COOLED_PAIRED: 186,
-    Mutant.LOSS_FORGIVEN: 14,
-    Mutant.SENT_TOO_MUCH: 0,
-    Mutant.FAILURE_FORGOTTEN: 27,
-    Mutant.NO_INHERITANCE: 263,
-    Mutant.STALE_REPLICA: 0,
-    Mutant.SETTLED_IN_CACHE: 21,
-    Mutant.ACK_BEFORE_SWITCH: 0,
-    Mutant.THAWED_EARLY: 0,
-    Mutant.LOG_IGNORED: 9,
-    Mutant.DONE_OVERTAKES: 31,
-    Mutant.SOURCE_UNSYNCED: 21,
-    Mutant.TARGET_UNSYNCED: 395,
-    Mutant.PATH_UNMARKED: 137,
-    Mutant.STRAY_NAME_KEPT: 166,
-    Mutant.NO_ARBITER: 6,
-    Mutant.LATE_MESSAGES: 477,
-    ModelFault.REMOVAL_UNREPORTED: 7,
-    ModelFault.SYNC_NOT_AWAITED: 38,
-    ModelFault.REPAIR_UNMARKED: 59,
-    ModelFault.CHANGE_UNNOTED: 9,
+    Mutant.HANDOVER_FORGOTTEN: 29,
+    Mutant.MARK_AFTER_WRITE: 2,
+    Mutant.MASK_BELIEVED: 2,
+    Mutant.EVICTED_EARLY: 2,
+    Mutant.COOLED_PAIRED: 194,
+    Mutant.LOSS_FORGIVEN: 4,
+    Mutant.SENT_TOO_MUCH: 2,
+    Mutant.FAILURE_FORGOTTEN: 7,
+    Mutant.NO_INHERITANCE: 265,
+    Mutant.STALE_REPLICA: 2,
+    Mutant.SETTLED_IN_CACHE: 37,
+    Mutant.ACK_BEFORE_SWITCH: 2,
+    Mutant.THAWED_EARLY: 6,
+    Mutant.LOG_IGNORED: 11,
+    Mutant.DONE_OVERTAKES: 51,
+    Mutant.SOURCE_UNSYNCED: 37,
+    Mutant.TARGET_UNSYNCED: 51,
+    Mutant.PATH_UNMARKED: 15,
+    Mutant.STRAY_NAME_KEPT: 109,
+    Mutant.NO_ARBITER: 1,
+    Mutant.LATE_MESSAGES: 265,
+    ModelFault.REMOVAL_UNREPORTED: 91,
+    ModelFault.SYNC_NOT_AWAITED: 7,
+    ModelFault.REPAIR_UNMARKED: 29,
+    ModelFault.CHANGE_UNNOTED: 3,
 }
 
 
@@ -185,15 +184,12 @@ def restore_a_node(seed: int, *, was_primary: bool) -> None:
     host, other = roles if was_primary else roles[::-1]
     world.busy = True
     _go_on(history)
-    snapshot = copy.deepcopy((host.disk, host.record, host.journal, host.register))
+    snapshot = Snapshot(host)
     _go_on(history)
     if was_primary:
         history.world.order(host, Demote(handover=True))
         history.run(lambda: _alone(other) or history.roles() == (other, host), "the peer does not take over")
-    world.crash(host, power=True)
-    host.disk, host.record, host.journal, host.register = snapshot
-    host.before, host.half_synced = None, False
-    host.disk.power_loss(world.random)
+    snapshot.restore()
     history.run(lambda: _alone(other), "the other node does not go on alone")
     history.settle()
 
@@ -215,7 +211,8 @@ def test_no_crash_makes_a_node_look_restored() -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Hello, "is_restored", noted)
         for seed in range(100):
-            play(seed)
+            if not restores_in(seed):
+                play(seed)
     assert set(seen) == {False}
 
 

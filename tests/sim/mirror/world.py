@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import random
 from collections import deque
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
 from farmd.mirror.activitylog.extents import Bitmap
@@ -14,6 +14,7 @@ from farmd.mirror.protocol.acks import AckMode
 from farmd.mirror.protocol.commands import (
     ClaimRegister,
     MirrorCommand,
+    NoteMarks,
     Persist,
     ReadRegister,
     RequestDone,
@@ -22,6 +23,7 @@ from farmd.mirror.protocol.commands import (
 from farmd.mirror.protocol.core import MirrorCore
 from farmd.mirror.protocol.events import (
     ClaimAnswered,
+    MarksNoted,
     MirrorInput,
     PeerConnected,
     PeerLost,
@@ -30,11 +32,18 @@ from farmd.mirror.protocol.events import (
     Requested,
 )
 from farmd.mirror.protocol.messages import MirrorMessage
-from farmd.mirror.protocol.record import MirrorRecord
+from farmd.mirror.protocol.record import MirrorRecord, NodeMarks
 from farmd.mirror.protocol.requests import MirrorRequest, Promote
 from farmd.mirror.protocol.state import MirrorPhase, MirrorSettings
 from farmd.model.cluster.nodes import NodeId
-from farmd.model.mirror.arbiter import Register, RegisterAnswer, decide, decide_by_operator, own_register_after
+from farmd.model.mirror.arbiter import (
+    Register,
+    RegisterAnswer,
+    decide,
+    decide_by_operator,
+    own_register_after,
+    with_marks,
+)
 from farmd.model.mirror.generation import Relation, relation
 from tests.sim.mirror.datapath import Op, SimDataPath
 from tests.sim.mirror.disk import MIRROR, Cell, Disk, JournalFile, RecordFile
@@ -76,6 +85,18 @@ class Host:
     commands: deque[Step] = field(default_factory=deque)
     inbox: deque[MirrorInput] = field(default_factory=deque)
     boot: int = 0
+    """Counts the starts of the agent."""
+    server_boot: int = 0
+    marks: NodeMarks = field(default_factory=NodeMarks)
+    """The marks on the disk."""
+    storing: NodeMarks | None = None
+    """The marks that are being written."""
+    noting: NoteMarks | None = None
+    """The marks that have not reached the arbiter yet."""
+    has_written: bool = False
+    """An operation has returned, and the core has not heard of that."""
+    was_restored: bool = False
+    """The server was restored from a snapshot. From then on only farmd promotes it."""
     connects: bool = False
     arbiter: bool = True
     """Whether the arbiter can be reached."""
@@ -163,6 +184,9 @@ class World:
         self.counts: dict[str, int] = dict.fromkeys(
             ("acknowledged", "alone", "promotions", "resyncs", "compared", "refused", "crashes", "verified", "late"), 0
         )
+        self.counts["restores"] = 0
+        self.knows_operator = False
+        """The cores know whether the arbiter is the operator's. Else `unwise` alone keeps people from doing harm."""
 
     # ---- machines ----
 
@@ -178,10 +202,12 @@ class World:
                 claim_retry_ns=40 * MS,
                 answer_ns=2000 * MS,
                 step_down_ns=4000 * MS,
+                by_operator=self.operator and self.knows_operator,
+                boot=str(host.server_boot),
             )
             host.boot += 1
             host.data_path = SimDataPath(host)
-            host.core = MirrorCore(settings, host.record.read(), lambda: self.random.getrandbits(63) + 1)
+            host.core = MirrorCore(settings, host.record.read(), lambda: self.random.getrandbits(63) + 1, host.marks)
             host.commands.extend(host.core.tick(self.now_ns))
 
     def crash(self, host: Host, *, power: bool) -> None:
@@ -195,11 +221,12 @@ class World:
             host.record.tear(host.commands[0].record, rng)
         self.switch_off(host)
         if power:
+            host.server_boot += 1
             host.disk.power_loss(rng)
 
     def switch_off(self, host: Host) -> None:
         self._hang_up(host)
-        host.core = host.data_path = None
+        host.core = host.data_path = host.storing = host.noting = None
         host.connects = host.stalled = host.slow = False
         host.commands.clear()
         host.inbox.clear()
@@ -314,6 +341,14 @@ class World:
             if host.boot == boot and host.core is not None:
                 host.tell(event)
 
+    def take_note(self, host: Host) -> None:
+        """The marks of `host` reach the arbiter, if it can be reached."""
+        if host.noting is not None and host.arbiter:
+            note, host.noting = host.noting, None
+            if not self.operator:
+                self.register = with_marks(self.register, note.generation, note.holder_mark, note.standby_mark)
+                host.tell(MarksNoted(self.register))
+
     def _any_of(self, waiting: deque[T]) -> T:
         """Requests to the arbiter have a connection each, so any of them may be first."""
         waiting.rotate(int(self.random.random() * len(waiting)))
@@ -324,7 +359,7 @@ class World:
             answer = decide_by_operator(host.register, request.claim, host.me, requested=request.requested)
             host.register = answer.register
         else:
-            answer = decide(self.register, request.claim, host.me)
+            answer = decide(self.register, request.claim, host.me, request.mark)
             self.register = answer.register
         return answer
 
@@ -341,6 +376,8 @@ class World:
 
     def order(self, host: Host, order: MirrorRequest) -> None:
         """The administrator gives an order, unless it is an unwise promotion."""
+        if isinstance(order, Promote) and host.was_restored:
+            order = replace(order, by_person=False)
         if host.core is not None and not (isinstance(order, Promote) and self.unwise(host)):
             host.answers.clear()
             host.tell(Requested(order))
@@ -372,6 +409,7 @@ class World:
         data_path, other = host.data_path, self.other(host).data_path
         assert data_path is not None
         self.counts["acknowledged"] += 1
+        host.has_written = True
         if data_path.state is MountState.ALONE:
             self.counts["alone"] += 1
             if other is not None and other.accepting and other.state is MountState.ALONE:

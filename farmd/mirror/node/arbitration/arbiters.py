@@ -19,6 +19,7 @@ from farmd.config.mirror.reader import MirrorConfig, parse_host_port, voter_plac
 from farmd.config.store_url import CREDENTIALS
 from farmd.findings.catalogue.agent import REGISTER_FILE_UNREADABLE, REGISTER_FILE_UNWRITABLE, REGISTER_UNREADABLE
 from farmd.mirror.node.local.disk import NO_ROOM
+from farmd.mirror.protocol.commands import NoteMarks
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.mirror.arbiter import (
     Claim,
@@ -30,6 +31,7 @@ from farmd.model.mirror.arbiter import (
     decode_register,
     encode_register,
     own_register_after,
+    with_marks,
 )
 from farmd.model.mirror.generation import Generation
 from farmd.registers.files import FolderStore
@@ -44,12 +46,15 @@ class Arbiter(Protocol):
     Methods raise OSError or FarmError if the arbiter does not answer. It may have granted the claim anyway.
     """
 
-    async def claim(self, claim: Claim, requested: bool) -> RegisterAnswer:
+    async def claim(self, claim: Claim, requested: bool, mark: int = 0) -> RegisterAnswer:
         """Ask the arbiter to grant `claim`, and return its answer.
 
         `requested` says that the claim carries out a request to promote, or the peer's handover. Only the arbiter
-        `operator` heeds that: see `decide_by_operator`.
+        `operator` heeds that: see `decide_by_operator`. Only the others heed this node's `mark`: see `decide`.
         """
+
+    async def note_marks(self, marks: NoteMarks) -> Register:
+        """Raise the register's marks as `with_marks` says, and return what it holds then."""
 
     async def read(self) -> Register:
         """Return what the register holds."""
@@ -69,7 +74,7 @@ class OperatorArbiter:
         with suppress(OSError, FarmError):
             self._write(self._read())
 
-    async def claim(self, claim: Claim, requested: bool) -> RegisterAnswer:
+    async def claim(self, claim: Claim, requested: bool, mark: int = 0) -> RegisterAnswer:
         """Decide on `claim` by the rules of `decide_by_operator`, and write the local register if it is granted.
 
         `requested` says that the claim carries out a request to promote, or the peer's handover.
@@ -78,6 +83,10 @@ class OperatorArbiter:
         if answer.granted:
             self._write(answer.register)
         return answer
+
+    async def note_marks(self, marks: NoteMarks) -> Register:
+        """Note nothing: this register would be restored with the node."""
+        return self._read()
 
     async def read(self) -> Register:
         """Return the register from the local file. After a failed write, raises until the file is writable again."""
@@ -123,15 +132,17 @@ class StoreArbiter:
 
     def __init__(self, store: RegisterStore, name: str, mirror: bytes, me: NodeId) -> None:
         self._store, self._name, self._mirror, self._me = store, name, mirror, me
-        self._stored: StoredValue | None = None
-        """The store's last known value. With it a claim needs one request instead of two."""
 
-    async def claim(self, claim: Claim, requested: bool) -> RegisterAnswer:
+    async def claim(self, claim: Claim, requested: bool, mark: int = 0) -> RegisterAnswer:
         """Decide on `claim` against the shared register, store the result by compare-and-swap, and return the answer.
 
         `requested` is ignored.
         """
-        return await asyncio.to_thread(self._claim, claim)
+        return await asyncio.to_thread(self._claim, claim, mark)
+
+    async def note_marks(self, marks: NoteMarks) -> Register:
+        """Raise the shared register's marks by compare-and-swap, and return its value."""
+        return await asyncio.to_thread(self._note_marks, marks)
 
     async def read(self) -> Register:
         """Return the register's current value from the shared store."""
@@ -141,25 +152,27 @@ class StoreArbiter:
         """Do nothing: both nodes share one register."""
 
     def _read(self) -> Register:
-        """Read the register from the store, blocking, and cache the stored value for the next claim."""
-        self._stored = self._store.read(self._name)
-        return self._decode(self._stored)
+        return self._decode(self._store.read(self._name))
 
-    def _claim(self, claim: Claim) -> RegisterAnswer:
-        """Decide on `claim` and store the result, retrying until the compare-and-swap succeeds. Blocks."""
-        stored, self._stored = self._stored, None  # if a request fails, the store's value is unknown
+    def _claim(self, claim: Claim, mark: int) -> RegisterAnswer:
         while True:
-            is_fresh = stored is None
-            stored = stored or self._store.read(self._name)
-            before = self._decode(stored)
-            answer = decide(before, claim, self._me)
-            if answer.register != before:
-                stored = self._store.swap(self._name, stored, encode_register(self._mirror, answer.register))
-            elif not is_fresh:
-                stored = None  # the remembered value may be old
-            if stored is not None:  # else read the store and decide again
-                self._stored = stored
+            stored = self._store.read(self._name)
+            answer = decide(self._decode(stored), claim, self._me, mark)
+            if self._try_to_replace(stored, answer.register):
                 return answer
+
+    def _note_marks(self, marks: NoteMarks) -> Register:
+        while True:
+            stored = self._store.read(self._name)
+            register = with_marks(self._decode(stored), marks.generation, marks.holder_mark, marks.standby_mark)
+            if self._try_to_replace(stored, register):
+                return register
+
+    def _try_to_replace(self, stored: StoredValue, register: Register) -> bool:
+        """Put `register` in the place of `stored`, if they differ. Return False if the store has changed meanwhile."""
+        if register == self._decode(stored):
+            return True
+        return self._store.swap(self._name, stored, encode_register(self._mirror, register)) is not None
 
     def _decode(self, stored: StoredValue) -> Register:
         """Decode the `stored` value as this mirror's register. Raises FarmError if it is damaged or

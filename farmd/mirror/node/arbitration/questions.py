@@ -92,7 +92,8 @@ class ArbiterQuestions:
         if question.claim.reason is ClaimReason.ALONE:
             await self._may_claim_alone.wait()
         with self._agent.promotion_times.part(ClaimRegister):
-            return ClaimAnswered(question.claim, await arbiter.claim(question.claim, question.requested))
+            answer = await arbiter.claim(question.claim, question.requested, question.mark)
+        return ClaimAnswered(question.claim, answer)
 
     def _delay_claim(self, _: TakesOver) -> None:
         """Hold back this node's claim to go on alone for two seconds, because the peer has announced a takeover.

@@ -6,7 +6,7 @@ from __future__ import annotations
 import time
 from pathlib import Path
 
-from farmd.base.clock import boot_ns
+from farmd.base.clock import boot_id, boot_ns
 from farmd.channel.keys import Keys
 from farmd.compat.activity_log import drop_old_activity_log
 from farmd.config.mirror.reader import MirrorConfig, save_started_config
@@ -86,4 +86,5 @@ def core_settings(config: MirrorConfig, *, has_module: bool = False) -> MirrorSe
         by_operator=config.arbiter == "operator",
         name=config.name,
         has_module=has_module,
+        boot=boot_id(),
     )

@@ -54,7 +54,7 @@ class Receiving:
         self._checksum_pass: ChecksumPass | None = None
         self._names: dict[int, list[bytes]] = {}
         self._resync: socket.socket | None = None
-        self._keeper = Keeper(lambda cause: send(calls.UndoLogFailed(cause)))
+        self._keeper = Keeper(lambda cause, code: send(calls.UndoLogFailed(cause, code)))
         self._stop_read, self._stop_write = os.pipe2(os.O_CLOEXEC)
         reserve_descriptors(self._stop_read)
 

@@ -5,7 +5,7 @@ The snapshot is the replica itself, and undo logs with all that has changed in i
 replica is consistent again, through any number of interrupted resyncs. `promote --accept stale` restores it.
 
 Invariant: while the snapshot's record exists, only a child that has the logs changes the replica. If a log fails, so
-does the resync. The snapshot is given up only when the primary begins the next one.
+does the resync, and the next one waits. Only a person gives up a snapshot that could still be restored.
 """
 
 from __future__ import annotations
@@ -17,24 +17,29 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 from farmd.base.clock import utc_of_s
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.durable import replace_file, sync_folder
-from farmd.base.files.handles import through
+from farmd.base.files.handles import scoped, through
 from farmd.base.phrases import in_bytes
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.findings.catalogue.agent import NOT_RECEIVING
 from farmd.findings.catalogue.replica import SNAPSHOT_GONE, SNAPSHOT_UNREADABLE
+from farmd.findings.catalogue.resync import UNDO_LOG_LACKS_ROOM, UNDO_LOG_UNUSABLE
+from farmd.findings.finding import Finding
+from farmd.mirror.datapath.guard_mounts import backing
 from farmd.mirror.datapath.replica_state import BEFORE, read_record
 from farmd.mirror.datapath.snapshot_files import SnapshotFiles
 from farmd.mirror.node.local import worker_calls as calls
 from farmd.mirror.node.local.child import ChildProcess
+from farmd.mirror.node.local.disk import NO_ROOM
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.model.mirror.agent_status import AgentSnapshot
 from farmd.model.mirror.generation import Generation
 from farmd.trees.beneath import handle_of, part_of
-from farmd.trees.undo.file import room_bytes
+from farmd.trees.undo.file import reserve_bytes, room_bytes
 from farmd.trees.walk import walk
 
 _WAIT_S = 2.0
@@ -42,9 +47,26 @@ _WAIT_S = 2.0
 the resync, and the primary tries again. The work on the snapshot goes on meanwhile."""
 _CHECK_PAUSE_FACTOR = 20
 """Limits the cost of `poll`: after a check, `poll` starts no other for this many times the check's duration."""
-_FAILURE_COUNTS_S = 120.0
-"""A resync that begins this soon after a failure of the snapshot runs without one. A later resync tries again."""
+_RETRY_S = 120.0
+"""A resync that found no room is tried again after this long even without more room: it may need less by then."""
+_MORE_ROOM_BYTES = 1 << 20
+_MORE_INODES = 16
 _MEASURE_S = 0.5
+
+
+class _Failure(NamedTuple):
+    """Why a snapshot could not be made, or has ended a resync. `code` is an errno, or 0."""
+
+    cause: str
+    code: int
+
+
+class _Shortage(NamedTuple):
+    """What was free on the fullest file system when a resync found no room, and when to try again in any case."""
+
+    free_bytes: int
+    free_inodes: int
+    retry_at_s: float
 
 
 class ReplicaSnapshot:
@@ -52,6 +74,7 @@ class ReplicaSnapshot:
 
     def __init__(self, folder: Path, config: MirrorConfig) -> None:
         self._files = SnapshotFiles(folder, config)
+        self._folder, self._config = folder, config
         self._path = self._files.record
         self.before = folder / BEFORE
         """The file with the record from before a resync. The receiver empties it before it changes the replica."""
@@ -68,8 +91,18 @@ class ReplicaSnapshot:
         """A restore has found damage that `check` does not look for."""
         self._is_restored = False
         """The replica equals the snapshot, and may be in use by now."""
-        self._failure = ""
-        self._failure_ends_s = 0.0
+        self._failure: _Failure | None = None
+        """The failure that `make` has not looked at yet."""
+        self._unmade: _Failure | None = None
+        """Why the snapshot of a consistent replica could not be made."""
+        self._shortage: _Shortage | None = None
+        self._is_waived = False
+        """A person has given this replica up, so no resync waits for its snapshot."""
+        self._unsaved: MirrorRecord | None = None
+        """The record for which the file `before` had no room, until a resync may change the replica."""
+        self._expected_bytes: int | None = None
+        self.finding: Finding | None = None
+        """Why the resync waits."""
         self._at_s: int | None = None
         self._log_bytes = 0
         self.lost = ""
@@ -96,19 +129,22 @@ class ReplicaSnapshot:
     @property
     def record_if_unchanged(self) -> MirrorRecord | None:
         """The replica's record from before the resync, or None once the resync has changed the replica."""
-        return read_record(self.before)
+        return self._unsaved or read_record(self.before)
 
     def save_record_before_resync(self, record: MirrorRecord) -> None:
         """Save `record` in the file `before` at the start of a resync, to show that the replica is still unchanged."""
-        with suppress(OSError):  # as on a full disk; then the replica counts as half-synced from now on
+        try:
             if self.record_if_unchanged != record:
                 self.remove_old_record()
                 replace_file(self.before, encode_slot(record, 0))
+        except OSError:  # as on a full disk
+            self._unsaved = record
 
     def remove_old_record(self) -> None:
         """Durably delete the saved mirror record from before a resync, if any. Call when the
         replica has a new record.
         """
+        self._unsaved = None
         if os.path.lexists(self.before):
             self.before.unlink()
             sync_folder(self.before.parent)
@@ -132,6 +168,8 @@ class ReplicaSnapshot:
         consistent one, a snapshot is made now: only `replaced` still describes that replica. `at_s` is the Unix time
         from which that replica lacks writes.
         """
+        if record.is_blank:
+            self.waive()
         if record.is_blank and replaced is not None and replaced.consistent:
             self._is_given_up = True
             self._queue_work(lambda: self._make(replaced, at_s))
@@ -151,27 +189,34 @@ class ReplicaSnapshot:
         """Make a snapshot of the replica that `record` describes, and return whether the resync may begin.
 
         If `record` is None, the replica is not consistent, and no new snapshot is made. `at_s` is the Unix time from
-        which the replica lacks writes. A snapshot that has recently made a resync fail is given up.
+        which the replica lacks writes.
 
-        False means that the snapshot is still being made after two seconds. The result is True even if no snapshot can
-        be made, because the resync is more important.
+        False means that the snapshot is still being made after two seconds, or that `finding` says why it cannot be
+        kept.
         """
         if record is not None:
             self.save_record_before_resync(record)
             if record.generation != self._awaited:
                 self._awaited = record.generation
                 self._queue_work(lambda: self._make(record, at_s))
-        failure, self._failure = self._failure, ""
-        if failure and time.monotonic() < self._failure_ends_s:
-            self._queue_work(lambda: self._remove_because(failure))
-        if self._work is not None:
-            # Only this task counts: a status may queue its check as soon as this task has ended.
-            _, unfinished = await asyncio.wait({self._work}, timeout=_WAIT_S)
-            if unfinished:
-                return False
+        # Only this task counts: a status may queue its check as soon as this task has ended.
+        _, unfinished = await asyncio.wait({self._queue_work(self._decide_on_waiting)}, timeout=_WAIT_S)
+        if unfinished:
+            return False
         self._awaited = None
-        self._is_restored = False
+        if self.finding is not None:
+            return False
+        self._is_restored, self._unsaved = False, None
         return True
+
+    def waive(self) -> None:
+        """Let the resync go on without the snapshot if it cannot be kept, because a person says so."""
+        self._is_waived, self.finding = True, None
+
+    def forget_failure(self) -> None:
+        """Forget why a resync waited, or that it need not wait: it has ended, or this node is primary."""
+        self._failure = self._unmade = self._shortage = self.finding = None
+        self._is_waived = False
 
     async def protect(self, child: ChildProcess, root: int) -> None:
         """Hand the snapshot's undo logs to the receiving process `child`, before it changes the replica.
@@ -189,7 +234,7 @@ class ReplicaSnapshot:
                     attic = handle_of(log.attic, part_of(root, os.fsencode(part))) if can_link else b""
                     await calls.UseUndoLog(root, part, attic).send(child.do, log.file)
         except OSError as error:
-            self.note_failure(reason_and_file(error))
+            self.note_failure(reason_and_file(error), error.errno or 0)
             raise NOT_RECEIVING.error() from error
         except FarmError as error:
             if not child.is_gone:  # It refuses, and so would the next. After a downgrade, children may know no logs.
@@ -202,6 +247,7 @@ class ReplicaSnapshot:
 
         None means that anything may differ. Does nothing without undo logs, or if `at_risk` is set already.
         """
+        self._expected_bytes = expected_bytes
         if self._files.has_logs and not self.at_risk:
             with suppress(OSError):
                 self.at_risk = await asyncio.to_thread(self._lack_of_room, expected_bytes)
@@ -219,14 +265,13 @@ class ReplicaSnapshot:
         if self._path.exists():
             await asyncio.wait({self._queue_work(self._check)})
 
-    def note_failure(self, cause: str) -> None:
-        """Record that a resync failed because of the snapshot or a full disk, so that the next runs without a snapshot.
+    def note_failure(self, cause: str, code: int = 0) -> None:
+        """Record that a resync failed because of the snapshot or a full disk. Does nothing without a snapshot.
 
-        `cause` is for the status. The failure counts for two minutes, and only if a snapshot exists.
+        `cause` is for the status, and `code` its errno, if it has one.
         """
         if self._path.exists():
-            self._failure = cause
-            self._failure_ends_s = time.monotonic() + _FAILURE_COUNTS_S
+            self._failure = _Failure(cause, code)
 
     async def restore(self) -> MirrorRecord | None:
         """Roll the replica back to its snapshot, and return the snapshot's mirror record. Raises FarmError.
@@ -274,7 +319,7 @@ class ReplicaSnapshot:
         return ", ".join(map(str, self._files.places))
 
     def _make(self, record: MirrorRecord, at_s: int) -> None:
-        """Replace the snapshot by a new one of the replica that `record` describes. A failure is noted in `lost`.
+        """Replace the snapshot by a new one of the replica that `record` describes. A failure is remembered.
 
         `at_s` is the Unix time from which the replica lacks writes.
         """
@@ -286,7 +331,59 @@ class ReplicaSnapshot:
             self._log_bytes = 0
         except OSError as error:
             self._remove()
-            self.lost = f"no snapshot of this replica could be made in {self._places_text} ({reason_and_file(error)})"
+            self._unmade = _Failure(reason_and_file(error), error.errno or 0)
+
+    def _decide_on_waiting(self) -> None:
+        """Set or clear `finding`, by the last failure and the room that there is now. Blocks."""
+        failure, self._failure = self._unmade or self._failure, None
+        if failure is not None and self._path.exists():
+            self._check()
+        is_useless = self._is_damaged or (failure is not None and failure.code == errno.EUCLEAN)
+        if (self._is_waived or is_useless) and (failure or self._shortage):
+            self._remove_because(failure.cause if failure else os.strerror(errno.ENOSPC))
+            self._unmade = self._shortage = self.finding = None
+        elif failure is not None:
+            self._wait_because(failure)
+        elif self._shortage is None or self._is_worth_a_try(self._shortage):
+            self._shortage = self.finding = None
+
+    def _wait_because(self, failure: _Failure) -> None:
+        values = {"number": self._config.node, "mirror": self._config.name}
+        self._shortage = None
+        self.finding = UNDO_LOG_UNUSABLE(place=self._places_text, cause=failure.cause, **values)
+        if failure.code not in NO_ROOM:
+            return
+        with suppress(OSError):
+            place, disk = self._fullest_disk()
+            free_bytes = disk.f_bavail * disk.f_frsize
+            needed_bytes = (self._expected_bytes or self._replica_bytes()) + max(0, reserve_bytes(disk) - free_bytes)
+            sizes = {"free": in_bytes(free_bytes), "needed": in_bytes(max(needed_bytes, _MORE_ROOM_BYTES))}
+            self.finding = UNDO_LOG_LACKS_ROOM(place=place, cause=os.strerror(failure.code), **sizes, **values)
+            self._shortage = _Shortage(free_bytes, disk.f_favail, time.monotonic() + _RETRY_S)
+
+    def _is_worth_a_try(self, shortage: _Shortage) -> bool:
+        """Return whether a resync may get further now. Each try reads files again, and may hold up the primary."""
+        with suppress(OSError):
+            _, disk = self._fullest_disk()
+            has_more_bytes = disk.f_bavail * disk.f_frsize >= shortage.free_bytes + _MORE_ROOM_BYTES
+            has_more_inodes = disk.f_favail > 2 * shortage.free_inodes + _MORE_INODES
+            return has_more_bytes or has_more_inodes or time.monotonic() >= shortage.retry_at_s
+        return True
+
+    def _fullest_disk(self) -> tuple[str, os.statvfs_result]:
+        """Return the place with the least room among those that a resync writes to, and its file system's figures."""
+        disks = {str(place): os.statvfs(place.parent) for place in self._files.places}
+        disks |= {each.path: os.statvfs(backing(self._folder, each)) for each in self._config.directories}
+        if not self._path.exists():  # Only a new snapshot needs room in the mirror's folder.
+            disks.setdefault(str(self._folder), os.statvfs(self._folder))
+        return min(disks.items(), key=lambda item: item[1].f_bavail * item[1].f_frsize)
+
+    def _replica_bytes(self) -> int:
+        total_bytes = 0
+        for directory in self._config.directories:
+            with scoped(os.open(backing(self._folder, directory), os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as fd:
+                total_bytes += _size_if_above(fd, 0)
+        return total_bytes
 
     def _lack_of_room(self, expected_bytes: int | None) -> str:
         """Return a warning if an undo log has less room than the resync may overwrite; otherwise "".
@@ -300,7 +397,7 @@ class ReplicaSnapshot:
                 if needed > room:
                     return (
                         f"the resync may overwrite up to {in_bytes(needed)}, but its snapshot in {place} has room for "
-                        f"{in_bytes(room)}. Make room there: if it runs out, the resync goes on without a snapshot"
+                        f"{in_bytes(room)}. Make room there: if it runs out, the resync waits"
                     )
         return ""
 
@@ -325,13 +422,13 @@ class ReplicaSnapshot:
 
     def _remove_because(self, cause: str) -> None:
         """Delete the snapshot so that the resync can go on, and note `cause` for the status."""
-        if self._path.exists():
-            self._remove()
-            self.lost = f"its snapshot in {self._places_text} was given up, so that the resync can go on ({cause})"
+        self._remove()
+        self.lost = f"its snapshot in {self._places_text} was given up, so that the resync can go on ({cause})"
 
     def _remove(self) -> None:
         """Delete the snapshot's files, and reset its damage and warnings. Blocks."""
         self._files.remove()
+        self._unmade = None
         self._is_damaged = False
         self._is_incomplete = False
         self.lost = ""

@@ -328,9 +328,10 @@ class StreamEnded(WorkerEvent, name="ended"):
 
 
 class UndoLogFailed(WorkerEvent, name="undo-log-failed"):
-    """The old state cannot be kept, so the child makes no more changes."""
+    """The old state cannot be kept, so the child makes no more changes. `code` is an errno."""
 
     text: str
+    code: Annotated[int, SPARSE] = 0
 
 
 class WorkerGone(WorkerEvent, name="gone"):

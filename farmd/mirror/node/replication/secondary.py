@@ -39,7 +39,6 @@ _MOST_WAITING = 16
 _MEMO_SCOPE = secrets.randbits(63)
 """Lets all children of this agent use one *memo*, although each has a new bind mount. See `cext/checksum/api.h`.
 A memo lets a comparison skip the files that were equal last time and have not changed since."""
-_NO_ROOM = "the replica needs its room"
 _SEARCH_S = 3.0
 """Seconds to find the paths that this node's log names. The primary waits 5 s for the TLS handshake that follows."""
 
@@ -351,7 +350,7 @@ class SecondarySide:
         it.
 
         `token` identifies the work. `begin` hands `sock` to the receiving process; it is then closed here. Errors are
-        put into the result, and not raised. After a full disk, the next resync runs without a snapshot.
+        put into the result, and not raised. After a full disk, the next resync waits for room.
         """
         outcome = self._outcomes[token] = asyncio.get_running_loop().create_future()
         try:
@@ -369,7 +368,7 @@ class SecondarySide:
             answer = replace(answer, error=cause)
             _log.warning("a pass or resync ended early: %s", cause)
             if names_errno(_own_error(answer), *NO_ROOM):
-                self._snapshot.note_failure(_NO_ROOM)
+                self._snapshot.note_failure(cause, errno.ENOSPC)
         self._say(messages.TargetEnded(answer).encode())
         return answer
 
@@ -434,10 +433,10 @@ class SecondarySide:
                 # A primary that resigns also ends the stream, and its `Resigned` may come later if its disk hangs.
                 self._lose_stream(child, event.text, self._config.peer_timeout_s)
                 if event.code in NO_ROOM:
-                    self._snapshot.note_failure(_NO_ROOM)
+                    self._snapshot.note_failure(event.text, event.code)
             case calls.UndoLogFailed():
                 _log.warning("the undo log has failed: %r", event.text)
-                self._snapshot.note_failure(event.text)
+                self._snapshot.note_failure(event.text, event.code)
             case calls.WorkerGone() if child is self._child:
                 self._lose_stream(child, "", 0.0)
 

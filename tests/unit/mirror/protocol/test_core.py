@@ -519,7 +519,7 @@ def test_a_claim_of_an_earlier_life_is_asked_about_and_never_repeated_unasked() 
     assert open_claim == claim, "it may still be under way"
     node.handle(0, RegisterRead(Register(G2, ONE, 2)))
     assert (node.record.generation, node.record.claim) == (G1, claim), "nothing was done under it"
-    assert ClaimRegister(claim, True) in node.handle(0, Requested(Promote()))
+    assert ClaimRegister(claim, True, mark=1) in node.handle(0, Requested(Promote()))
     node.handle(0, ClaimAnswered(claim, RegisterAnswer(True, Register(G2, ONE, 2))))
     assert (node.record.generation, node.phase) == (G2, MirrorPhase.PRIMARY)
 

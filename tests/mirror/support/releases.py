@@ -1,0 +1,65 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Nodes of a mirror on this machine's loopback, each of which runs the farmd of some commit."""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+TODAY = Path(__file__).parents[3]
+
+
+def built_tree(commit: str) -> Path:
+    """That commit's files, with its C built."""
+    tree = TODAY / ".build" / commit
+    if not (tree / "built").exists():
+        tree.mkdir(parents=True, exist_ok=True)
+        files = subprocess.run(["git", "archive", commit], cwd=TODAY, capture_output=True, check=True).stdout
+        subprocess.run(["tar", "-x"], cwd=tree, input=files, check=True)
+        subprocess.run([sys.executable, "cext/build.py"], cwd=tree, check=True)
+        (tree / "built").touch()
+    return tree
+
+
+def python(tree: Path, *words) -> dict:
+    """Arguments for `subprocess`, to run a module of the farmd in `tree`."""
+    environment = os.environ | {"PYTHONPATH": str(tree)}
+    return {"args": [sys.executable, "-m", *map(str, words)], "cwd": tree, "env": environment}
+
+
+def free_address() -> str:
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        return f"127.0.0.1:{taken.getsockname()[1]}"
+
+
+class Node:
+    """One node, which runs the farmd in `tree`."""
+
+    def __init__(self, home: Path, tree: Path) -> None:
+        self.home, self.tree, self.address, self.data = home, tree, free_address(), home / "data"
+        for name in ("data", "wal"):
+            (home / name).mkdir(parents=True)
+
+    def run(self, verb: str, *words) -> subprocess.CompletedProcess:
+        words = ("--json", "mirror", verb, "db", *words, "--state", self.home / "state")
+        return subprocess.run(**python(self.tree, "farmd.cli", *words), capture_output=True, text=True, check=False)
+
+    def do(self, verb: str, *words) -> dict:
+        done = self.run(verb, *words)
+        assert done.returncode == 0, done.stderr
+        return json.loads(done.stdout)["data"]
+
+    def wait(self, is_so) -> dict:
+        end = time.monotonic() + 60
+        while not is_so(status := self.do("status")):
+            assert time.monotonic() < end, status
+        return status
+
+
+def in_sync(status: dict) -> bool:
+    return status["in_sync"]
