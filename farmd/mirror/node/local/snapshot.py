@@ -98,6 +98,8 @@ class ReplicaSnapshot:
         self._shortage: _Shortage | None = None
         self._is_waived = False
         """A person has given this replica up, so no resync waits for its snapshot."""
+        self._is_empty = False
+        """The snapshot is that of a replica without files, so no resync waits for it either."""
         self._unsaved: MirrorRecord | None = None
         """The record for which the file `before` had no room, until a resync may change the replica."""
         self._expected_bytes: int | None = None
@@ -326,11 +328,12 @@ class ReplicaSnapshot:
         self._remove()
         self._child = None  # Its logs are the old ones.
         try:
+            self._is_empty = not any(_has_files(backing(self._folder, each)) for each in self._config.directories)
             self._files.make(record, at_s)
             self._at_s = at_s
             self._log_bytes = 0
         except OSError as error:
-            self._remove()
+            self._files.remove()
             self._unmade = _Failure(reason_and_file(error), error.errno or 0)
 
     def _decide_on_waiting(self) -> None:
@@ -338,7 +341,7 @@ class ReplicaSnapshot:
         failure, self._failure = self._unmade or self._failure, None
         if failure is not None and self._path.exists():
             self._check()
-        is_useless = self._is_damaged or (failure is not None and failure.code == errno.EUCLEAN)
+        is_useless = self._is_empty or self._is_damaged or (failure is not None and failure.code == errno.EUCLEAN)
         if (self._is_waived or is_useless) and (failure or self._shortage):
             self._remove_because(failure.cause if failure else os.strerror(errno.ENOSPC))
             self._unmade = self._shortage = self.finding = None
@@ -428,7 +431,7 @@ class ReplicaSnapshot:
     def _remove(self) -> None:
         """Delete the snapshot's files, and reset its damage and warnings. Blocks."""
         self._files.remove()
-        self._unmade = None
+        self._unmade, self._is_empty = None, False
         self._is_damaged = False
         self._is_incomplete = False
         self.lost = ""
@@ -448,6 +451,11 @@ class ReplicaSnapshot:
             self._note_damage(error)
             raise SNAPSHOT_GONE.error(cause=f"this replica cannot be restored: {self.lost}") from error
         self._is_restored = True
+
+
+def _has_files(directory: Path) -> bool:
+    with os.scandir(directory) as entries:
+        return any(entry.name != "lost+found" for entry in entries)
 
 
 def _size_if_above(directory: int, limit_bytes: int) -> int:
