@@ -3,15 +3,19 @@
 
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
-from farmd.compose import review, translation
+from farmd.compose import node_files, review, translation
 from farmd.compose.stack import StackImage
 from farmd.config.module.declared_data import with_declared_data
 from farmd.config.module.reader import parse_module
 from farmd.config.stacks import ComposeSettings
+from farmd.daemon.modules import stacks as daemon_stacks
 from farmd.findings.catalogue.stacks import STACK_UNFIT
+from farmd.model.rolling import ReleaseOrder
+from farmd.operations.compose import deploy
 from farmd.operations.compose.release import refuse_spread_data
 from tests.raising import raises_kind
 from tests.unit.compose.shop import bind, port, shop, volume
@@ -74,3 +78,32 @@ def test_uploads_and_what_is_read_only_on_a_file_server_or_in_memory_need_no_dec
 
 def test_a_database_that_only_the_files_other_modules_reach_counts_too():
     assert review.spread_names(shop("db", is_mirrored=False)) == {"data", "5432"}
+
+
+def deployment_of(stack, folder, **order):
+    """Return the run of an order for `stack`, as the API takes one without farmctl's checks."""
+    node_files.save(stack, folder / "stack.json")
+    return Mock(
+        order=deploy.StackOrder("shop", ReleaseOrder(source=str(folder)), **order), state=deploy.StackProgress()
+    )
+
+
+@pytest.mark.parametrize("is_first", [True, False])
+def test_the_runner_refuses_an_order_before_it_changes_a_module(tmp_path, monkeypatch, is_first):
+    monkeypatch.setattr(deploy, "module_texts", lambda _: {} if is_first else {"shop": TEXT})
+    monkeypatch.setattr(deploy, "released_stack", lambda *_: web())
+    monkeypatch.setattr(deploy, "remove_unpacked", Mock())
+    deployment = deployment_of(KEEPING["data"], tmp_path, new_modules={"shop": TEXT} if is_first else {})
+    with raises_kind(STACK_UNFIT):
+        list(deploy._deploy(deployment))
+    assert deployment.cluster.mock_calls == []
+
+
+@pytest.mark.parametrize(("declared", "codes"), [((), ["stack-data-on-each-node"]), (("data",), [])])
+async def test_the_status_names_undeclared_data_of_a_live_stack(monkeypatch, declared, codes):
+    module = parse_module(with_declared_data(TEXT, declared, ()), Path("shop/module.toml"))
+    monkeypatch.setattr(node_files, "load_stack", lambda _: KEEPING["data"])
+    monkeypatch.setattr(daemon_stacks.ContainerEngine, "containers", lambda *_: [])
+    monkeypatch.setattr(daemon_stacks, "lacking_images", lambda *_: [])
+    findings = await daemon_stacks.ComposeStacks(Mock(), Mock(), Mock())._examine(module)
+    assert [finding.kind.code for finding in findings] == codes
