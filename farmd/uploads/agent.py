@@ -103,9 +103,9 @@ class UploadAgent:
         _repeat(program.connect, folder, program)
         while not program.has_ended:
             announcer.step()
-            if is_held and (folder.wants_refill() or hold.confirmed_count() is not None):
-                return f"{self._settings.path}: the held deletion is settled"
             with suppress(OSError):  # The status has Syncthing's error.
+                if is_held and (folder.wants_refill() or hold.may_delete(index)):
+                    return f"{self._settings.path}: the held deletion is settled"
                 hold.count_again(index, program)
                 if self._has_failures:
                     self._has_failures = False

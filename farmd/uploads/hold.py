@@ -21,6 +21,8 @@ from farmd.uploads.syncthing import Syncthing
 
 _LEAST_REST_S, _REST_FACTOR = 2.0, 10
 """The pause between two counts: at least this, and so many times as long as a count."""
+_RECORDS_S = 60.0
+"""The peers' records are awaited for so long. The peers may have lost the files, too."""
 
 
 class DeletionHold:
@@ -29,7 +31,7 @@ class DeletionHold:
     def __init__(self, home: Path) -> None:
         self._file = home / "held.json"
         self._confirmation = home / "confirmed"
-        self._next_count_s = 0.0
+        self._next_count_s = self._confirmed_s = 0.0
         self.missing: MissingFiles | None = None
         """None without a hold."""
         with suppress(FileNotFoundError, ValueError, TypeError, KeyError):
@@ -58,6 +60,19 @@ class DeletionHold:
         with suppress(FileNotFoundError, ValueError):
             return int(self._confirmation.read_text()) if self.missing else None
         return None
+
+    def may_delete(self, index: FolderIndex) -> bool:
+        """Return whether the deletion is confirmed, and the index has the peers' records of its files.
+
+        A peer may be sending its records anew. Syncthing forgets the deletion of a file that no peer seems to have,
+        and later fetches it.
+        """
+        confirmed = self.confirmed_count()
+        if confirmed is None:
+            return False
+        self._confirmed_s = self._confirmed_s or time.monotonic()
+        is_overdue = time.monotonic() - self._confirmed_s > _RECORDS_S
+        return is_overdue or index.find_missing().count > confirmed - MANY_FILES
 
     def count_again(self, index: FolderIndex, syncthing: Syncthing) -> None:
         """Update `missing` now and then. If all files were put back, allow the deletion of none."""
