@@ -360,6 +360,11 @@ class ReplicaSnapshot:
             place, disk = self._fullest_disk()
             free_bytes = disk.f_bavail * disk.f_frsize
             needed_bytes = (self._expected_bytes or self._replica_bytes()) + max(0, reserve_bytes(disk) - free_bytes)
+            has_inodes = disk.f_files == 0 or disk.f_favail > _MORE_INODES  # Btrfs counts none.
+            has_room = has_inodes and needed_bytes + reserve_bytes(disk) < free_bytes
+            if has_room and failure.code == errno.ENOSPC and self._path.exists():
+                self.finding = None  # Room was made since, or one file exceeds a limit. The next try names that file.
+                return
             sizes = {"free": in_bytes(free_bytes), "needed": in_bytes(max(needed_bytes, _MORE_ROOM_BYTES))}
             self.finding = UNDO_LOG_LACKS_ROOM(place=place, cause=os.strerror(failure.code), **sizes, **values)
             self._shortage = _Shortage(free_bytes, disk.f_favail, time.monotonic() + _RETRY_S)

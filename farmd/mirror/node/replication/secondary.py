@@ -367,8 +367,9 @@ class SecondarySide:
             cause = answer.error.replace(f"{through(folder)}/", f"{os.fsdecode(path_of(folder))}/")
             answer = replace(answer, error=cause)
             _log.warning("a pass or resync ended early: %s", cause)
-            if names_errno(_own_error(answer), *NO_ROOM):
-                self._snapshot.note_failure(cause, errno.ENOSPC)
+            for code in NO_ROOM:
+                if names_errno(_own_error(answer), code):
+                    self._snapshot.note_failure(cause, code)
         self._say(messages.TargetEnded(answer).encode())
         return answer
 
