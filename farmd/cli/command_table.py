@@ -92,7 +92,7 @@ COMMANDS = {
     "history": Listed("cluster.history", "release"),
     "rollback": Listed("cluster.history", "7"),
     "patch": Listed("cluster.patch", "--update --reboot"),
-    "upgrade": Listed("cluster.upgrade", "./farmd_0.9.0_amd64.deb"),
+    "upgrade": Listed("cluster.upgrade", "./farmd_0.10.0_amd64.deb"),
     "init": Listed("cluster.init", "--vip 192.0.2.100 --port 80"),
     "invite": Listed("cluster.init"),
     "join": Listed("cluster.init", "192.0.2.1 TOKEN"),
