@@ -21,6 +21,7 @@ from farmd.base.errors import FarmError, reason
 from farmd.base.phrases import listed
 from farmd.config.app.reader import parse_app, read_app_text
 from farmd.config.app.values import APP_FILE, Instances
+from farmd.config.module.proxy_text import PROXY_MODULE
 from farmd.findings.catalogue import applications as findings
 from farmd.findings.catalogue.releases import ARCHIVE_NOT_UNPACKED
 from farmd.model.rolling import START_S, ReleaseOrder
@@ -216,7 +217,9 @@ def _undo(deployment: AppRun) -> Steps[None]:
 
     If that fails, too, the state stays, so `farmctl deploy --abort` can try again.
     """
-    cluster, order, former = deployment.cluster, deployment.order, deployment.state.former
+    cluster, order, former = deployment.cluster, deployment.order, dict(deployment.state.former)
+    if former.get(PROXY_MODULE) == "" and _has_other_site(cluster, order.name):
+        del former[PROXY_MODULE]  # This deployment has added it, and a site that came later needs it.
     if former.get(order.name) == "":
         with suppress(FarmError):  # Else the nodes keep its files.
             if order.name in module_texts(cluster) and release_file(cluster, order.name):
@@ -232,6 +235,10 @@ def _undo(deployment: AppRun) -> Steps[None]:
     deployment.state = AppState()
     if order.release.is_unpacked:
         remove_unpacked(order.release.source)
+
+
+def _has_other_site(cluster: Clients, name: str) -> bool:
+    return any("site" in module_values(text) for module, text in module_texts(cluster).items() if module != name)
 
 
 KIND = OperationKind(
