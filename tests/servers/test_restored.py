@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
 
 import pytest
@@ -16,7 +15,7 @@ from farmd.lab.lab import Lab
 from farmd.lab.plan import VIP
 from tests.servers.conftest import MakeServers
 from tests.servers.counting import add_counter, ask_counter
-from tests.servers.database import NODES, PAIR, form_farm, get_power, lose_power, must, wait_state
+from tests.servers.database import NODES, PAIR, form_farm, get_power, lose_power, must, primary, state, wait_state
 from tests.support.servers.deciding import PORT, WITNESS, in_order, wait_said, with_frozen_disk
 
 pytestmark = pytest.mark.lab
@@ -41,14 +40,23 @@ def _boot_from_snapshot(lab: Lab, node: str) -> None:
     server.wait_up()
 
 
-def _mirror(lab: Lab, node: str) -> dict:
-    answer = lab.server(node).run(["farmctl", "--json", "status", "db"]).stdout
-    return json.loads(answer or "{}").get("data", {}).get("mirror") or {}
+def _in_sync(lab: Lab) -> str:
+    """The primary, once its standby is in sync."""
+    wanted = {"PRIM (Ready)", "SECOND (Ready)"}
+    Farm(lab).wait("it is in sync", lambda: {state(lab, node) for node in PAIR} == wanted, seconds=180)
+    return primary(lab)
+
+
+def _lose_both_at_once(lab: Lab) -> None:
+    """Without the third vote, neither can go on alone between the two cuts."""
+    lab.link_down(WITNESS, 0)
+    lose_power(lab, *PAIR)
+    lab.link_up(WITNESS, 0)
 
 
 def _wait_refused(lab: Lab, node: str, *kinds: FindingKind) -> None:
     def is_refused() -> bool:
-        mirror = _mirror(lab, node)
+        mirror = lab.api(node).mirror("db").data
         assert mirror.get("role") != "primary"
         return mirror.get("promotion_refused") in [kind.code for kind in kinds]
 
@@ -75,27 +83,27 @@ def test_a_restored_server_that_holds_a_vote_never_serves_old_data(make_servers:
     add_counter(lab, "db", PORT)
 
     # After an ordinary power cut of both, the first to boot waits, although it has a majority with the third node.
-    first = in_order(lab)
+    first = _in_sync(lab)
     (second,) = set(PAIR) - {first}
     committed, _ = _counted(lab)
-    lose_power(lab, *PAIR)
+    _lose_both_at_once(lab)
     get_power(lab, second)
     lab.server(second).wait_up()
-    _wait_refused(lab, second, REPLICA_UNCONFIRMED, REPLICA_STALE)
+    _wait_refused(lab, second, REPLICA_UNCONFIRMED)
     get_power(lab, first)
-    restored = in_order(lab)
+    restored = _in_sync(lab)
     assert _counted(lab)[1] >= committed
 
     # The primary is restored, and boots first. The standby has the later commits.
     (other,) = set(PAIR) - {restored}
     _take_snapshot(lab, restored)
-    in_order(lab)
+    _in_sync(lab)
     committed = _commit_until_noted(lab)
-    lose_power(lab, *PAIR)
+    _lose_both_at_once(lab)
     _boot_from_snapshot(lab, restored)
     _wait_refused(lab, restored, REPLICA_RESTORED, REPLICA_STALE)
     get_power(lab, other)
-    assert in_order(lab) == other
+    assert _in_sync(lab) == other
     assert _counted(lab)[1] >= committed
 
     # A node that serves alone starts again by itself after a power cut.
