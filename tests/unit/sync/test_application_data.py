@@ -4,6 +4,7 @@
 No user is made and no unit runs: `prepare` is a function here.
 """
 
+import json
 import os
 import sqlite3
 import time
@@ -12,6 +13,7 @@ from contextlib import closing
 import pytest
 
 from farmd.apps.places import CONFINED_MARK
+from farmd.base.programs import CommandEnd
 from farmd.config.shared_paths import SharedPath
 from farmd.sync.application_data import note_prepare
 from farmd.sync.gate import SyncGate
@@ -171,3 +173,22 @@ def test_a_database_that_prepare_makes_fails_the_switch(shop):
     steps = [shop.deploying.steps.get() for _ in range(shop.deploying.steps.qsize())]
     assert "application-database-file" in str(steps)
     assert not os.path.exists(shop.first.site / CONFINED_MARK)
+
+
+def test_a_refusal_in_the_journal_is_named_until_the_next_release_is_prepared(shop, monkeypatch):
+    monkeypatch.setattr("farmd.apps.layout.folder", lambda name: shop.first.site)
+    monkeypatch.setattr("farmd.apps.layout.top_folder", lambda name: shop.first.home)
+    assert shop.deploy(DECLARED) is None
+    entry = {
+        "_SYSTEMD_UNIT": "farm-app-shop@web.service",
+        "__REALTIME_TIMESTAMP": str(time.time_ns() // 1000),
+        "MESSAGE": f"PermissionError: [Errno 13] Permission denied: '{shop.first.site}/exports'",
+    }
+    monkeypatch.setattr("farmd.base.programs.run", lambda *_: CommandEnd(0, f"{json.dumps(entry)}\n", ""))
+
+    shop.first.upkeep.read_refusals()
+    assert shop.findings(shop.first) == {"application-write-refused": ["exports"]}
+
+    assert shop.deploy(DECLARED) is None
+    shop.first.upkeep.read_refusals()
+    assert shop.findings(shop.first) == {}
