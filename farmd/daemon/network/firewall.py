@@ -19,7 +19,7 @@ import errno
 import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from ipaddress import ip_address, ip_network
 from itertools import zip_longest
 from typing import Any
@@ -65,7 +65,7 @@ class FirewallBody:
     ports: list[str]
     peer: str = ""
     open: bool = False
-    sources: list[str] = field(default_factory=list)
+    sources: list[str] | None = None
 
 
 class _ClosedPort(ServiceData):
@@ -142,7 +142,9 @@ class FirewallMonitor(Controller):
     async def _examine_firewall(self, request: Request, body: FirewallBody) -> Mapping[str, Any]:
         """Return which of the ports this node's firewall closes to clients, or to `peer`. With `open`, open those."""
         vips = request.query_params.get("vips", "").split(",")
-        openings = await asyncio.to_thread(_openings, self._config, body.ports, body.peer, vips, body.sources)
+        openings = await asyncio.to_thread(
+            _openings, self._config, body.ports, body.peer, vips, list(map(str, body.sources or ()))
+        )
         data = await control.ask(openings, opens=body.open)
         if data["opened"]:
             text = f"{request.state.caller.name} opened in {data['firewall']}: {', '.join(data['closed'])}"

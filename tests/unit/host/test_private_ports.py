@@ -2,6 +2,7 @@
 """Who gets a connection to a private port, with the real controller and a real kernel's nftables."""
 
 import asyncio
+import json
 import queue
 import socket
 import subprocess
@@ -9,10 +10,14 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
+from starlette.requests import Request
 
+from farmd.client import Client
 from farmd.config.farm import reader
 from farmd.config.module.reader import parse_module
+from farmd.daemon.network import firewall
 from farmd.daemon.network.private_ports import PrivatePorts
+from farmd.daemon.runtime.routes import read_body
 from farmd.findings.catalogue.reach import PORTS_UNGUARDED, START_UNGUARDED
 from farmd.host.firewall import needs, private
 from tests.raising import raises_kind
@@ -254,3 +259,20 @@ def test_a_firewall_is_opened_only_for_the_nodes_and_the_named_clients(wire):
         20000: {f"{PEER}/32"},
         80: {"0.0.0.0/0"},
     }
+
+
+@pytest.mark.parametrize(
+    ("options", "source"),
+    [({}, "0.0.0.0/0"), ({"peer": "node2"}, f"{PEER}/32"), ({"sources": [CLIENT]}, f"{CLIENT}/32")],
+)
+def test_the_api_takes_the_clients_request_for_a_firewall_with_and_without_sources(wire, monkeypatch, options, source):
+    monkeypatch.setattr(Client, "_call", lambda _client, _method, _path, _kind, body, **_: json.dumps(body).encode())
+    sent = Client.firewall(object.__new__(Client), ["5432/tcp"], **options)
+
+    async def receive():
+        return {"type": "http.request", "body": sent}
+
+    request = Request({"type": "http", "headers": [(b"content-type", b"application/json")]}, receive)
+    body = asyncio.run(read_body(request, firewall.FirewallBody))
+    openings = wire.node.run(firewall._openings, cluster(), body.ports, body.peer, [], body.sources or ())
+    assert {opening.source for opening in openings} == {source}
