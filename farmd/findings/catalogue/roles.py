@@ -37,8 +37,8 @@ REPLICA_RESTORED = refusal(
 )
 REPLICA_OLDER_THAN_REGISTER = REPLICA_RESTORED.variant(
     text="this replica was restored to an earlier moment: the primary record remembers later writes",
-    remedy="Start {peer}, unless it runs: it takes over if it has those writes. If it lacks them, put this node's "
-    "newer disk back. To go on without them, run `farmctl recover`, or promote this node",
+    remedy="{remedy}. If it lacks those writes too, put this node's newer disk back. To go on without them, "
+    "{has_module:?run `farmctl recover`, or }promote this node",
 )
 REPLICA_UNCONFIRMED = refusal(
     "replica-unconfirmed",

@@ -70,7 +70,10 @@ def _and_promote_it(state: MirrorState) -> str:
 def denied(state: MirrorState, register: Register) -> FarmError:
     """Return the refusal of a promotion because `register` names another generation, or a higher mark."""
     if state.is_behind(register):
-        return REPLICA_OLDER_THAN_REGISTER.error(peer=state.peer_name, accept=Accept.STALE.word)
+        step = f"Start {state.peer_name} unless it runs{_and_promote_it(state)}"
+        return REPLICA_OLDER_THAN_REGISTER.error(
+            peer=state.peer_name, remedy=step, has_module=state.settings.has_module, accept=Accept.STALE.word
+        )
     if register.generation == BLANK and (newer_hello := state.newer_peer) is not None:  # A new arbiter knows less.
         register = Register(newer_hello.generation, newer_hello.node)
     own, registered = state.record.generation, register.generation

@@ -46,6 +46,7 @@ DECISIONS = {
         "ocf: agent name parameters secret_files start_timeout stop_timeout monitor_timeout interval action fall",
         "shared: path exclude validate_command reload_command auto keep certbot",
         "allow_from",  # It concerns the ports of the module that has it.
+        "disposable replicated",
         "application: name",
         "compose: project engine services private_ports",
         "release: path user prepare_command migrate_command timeout",

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import itertools
 import os
 import time
 from ipaddress import ip_address
@@ -219,7 +220,8 @@ def test_status_and_refusals_of_a_modules_mirror_point_to_the_modules_advice(has
         MagicMock(settings=settings, peer_name="node 2", peer_hello=one, record=register) for one in (None, MagicMock())
     )
     said = [_explain_state(connected, Promote()).text, _whom_to_promote(connected, connected.peer_hello).text]
-    for state in (alone, connected):
+    for state, is_behind in itertools.product((alone, connected), (False, True)):
+        state.is_behind.return_value = is_behind
         for refusal in (refusals.split(state, "promote"), refusals.denied(state, register), refusals.restored(state)):
             said.append(refusal.next_step)
 
