@@ -120,6 +120,10 @@ def _why_no_primary(pair: PairLeft) -> FindingKind | None:
         return recovery.RECORDS_LOST
     if contents == {ReplicaContent.NEW}:
         return recovery.ONLY_NEW_REPLICA if pair.absent else recovery.ONLY_NEW_REPLICAS
+    if pair.absent and any(replica.is_restored for replica in pair.replicas):
+        return recovery.ONLY_RESTORED_REPLICA
+    if pair.absent and any(replica.is_unconfirmed for replica in pair.replicas):
+        return recovery.ONLY_UNCONFIRMED_REPLICA
     if any(replica.content is ReplicaContent.CONSISTENT and not replica.is_stale for replica in pair.replicas):
         return None
     if not pair.absent:

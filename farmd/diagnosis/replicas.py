@@ -9,7 +9,7 @@ from enum import StrEnum
 from typing import TYPE_CHECKING, cast
 
 from farmd.findings.catalogue.agent import ARBITER_FAILED
-from farmd.findings.catalogue.roles import ARBITER_IS_NEW, REPLICA_STALE
+from farmd.findings.catalogue.roles import ARBITER_IS_NEW, REPLICA_RESTORED, REPLICA_STALE, REPLICA_UNCONFIRMED
 from farmd.model.cluster.nodes import SILENT
 
 if TYPE_CHECKING:
@@ -63,6 +63,16 @@ class ReplicaLeft:
     def is_stale(self) -> bool:
         """Whether this replica may not be promoted because the primary record names newer data."""
         return self.mirror.get("promotion_refused") == REPLICA_STALE.code
+
+    @property
+    def is_restored(self) -> bool:
+        """Whether this replica may not be promoted because others remember later writes of its node."""
+        return self.mirror.get("promotion_refused") == REPLICA_RESTORED.code
+
+    @property
+    def is_unconfirmed(self) -> bool:
+        """Whether this replica waits after a boot, because only its peer could rule out a restore."""
+        return self.mirror.get("promotion_refused") == REPLICA_UNCONFIRMED.code
 
     @property
     def lacks_record(self) -> bool:

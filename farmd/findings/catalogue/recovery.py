@@ -26,6 +26,13 @@ ONLY_HALF_SYNCED_REPLICA = ONLY_STALE_REPLICA.variant(
 ONLY_NEW_REPLICA = ONLY_STALE_REPLICA.variant(
     text="{module} has no primary: the replica on {holders} is new or restored, and {absent} is away"
 )
+ONLY_RESTORED_REPLICA = ONLY_STALE_REPLICA.variant(
+    text="{module} has no primary: {holders} was restored to an earlier moment, and {absent} is away",
+    runbook="restored-snapshot",
+)
+ONLY_UNCONFIRMED_REPLICA = ONLY_RESTORED_REPLICA.variant(
+    text="{module} has no primary: {holders} has booted, and only {absent} can confirm that its replica is current"
+)
 NO_CURRENT_REPLICA = ONLY_STALE_REPLICA.variant(
     text="{module} has no primary: neither replica is known to have all its data", remedy="Run " + _RECOVER
 )

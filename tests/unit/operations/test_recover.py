@@ -210,6 +210,8 @@ def test_a_person_is_asked_again_when_the_loss_turns_out_to_be_another():
     [
         (None, SOUND, {"witness": False}, "no-lease"),
         (None, STALE, {}, "no-current-replica"),
+        (None, {"promotion_refused": "replica-restored"}, {}, "no-current-replica"),
+        (None, {"promotion_refused": "replica-unconfirmed"}, {}, "no-current-replica"),
         (None, REVERTIBLE, {}, "no-current-replica"),
         (NEW, NEW, {}, "no-current-replica"),
         (NEW, UNRECORDED, {}, "records-lost"),
