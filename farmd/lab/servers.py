@@ -61,6 +61,7 @@ while [ $status = 133 ]; do
             if [ -e $top/cgroup.procs ]; then mkdir -p "$top/$1"; sh -c 'echo $PPID' > "$top/$1/cgroup.procs"; fi
         done
         exec systemd-nspawn -q -D root --boot --register=no --keep-unit --capability=all --console=pipe \
+            --drop-capability=CAP_SYS_TIME \
             --system-call-filter='bpf perf_event_open open_by_handle_at fanotify_init fanotify_mark' \
             --system-call-filter='landlock_create_ruleset landlock_add_rule landlock_restrict_self' \
             --bind=/dev/fuse --hostname="$3" --network-namespace-path="/run/netns/$2" systemd.mask=e2scrub_reap.service
