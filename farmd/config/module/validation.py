@@ -72,6 +72,10 @@ def validation_errors(file: ModuleFile) -> Iterator[ValidationError]:
     if file.allow_from is not None and (file.floating or file.libvirt):
         cause = "farmd does not know the ports of a floating VIP or of a guest"
         yield ValidationError(("allow_from",), cause, "Remove it, and choose the clients in a firewall.")
+    if file.allow_from != [] and _has_redis_without_password(file):
+        cause = "Redis runs without a password, so further clients could read and change everything"
+        step = 'Set requirepass in Redis first. Then delete "--protected-mode no" from ExecStart in [settings].'
+        yield ValidationError(("allow_from",) if file.allow_from else ("settings",), cause, step)
     for i, name in enumerate(file.uploads):
         if not (name.startswith("/") or file.application or file.compose):
             step = f'Write the whole path, such as "/srv/{name}".'
@@ -161,6 +165,12 @@ def _proxy_errors(file: ModuleFile) -> Iterator[ValidationError]:
     for i, rule in enumerate(file.rule):
         if rule.protocol is not Protocol.TCP or len(rule.port) > 1:
             yield ValidationError(("rule", i), "a proxy serves single TCP ports", "Write a rule for each port.")
+
+
+def _has_redis_without_password(file: ModuleFile) -> bool:
+    """Return whether `file` has the command line that `module add` gives a Redis that only the nodes may reach."""
+    commands = (settings.get("ExecStart", "") for settings in file.settings.values())
+    return any(re.search(r" -::1 -\S+ --protected-mode no$", command) for command in commands)
 
 
 def _site_errors(file: ModuleFile) -> Iterator[ValidationError]:

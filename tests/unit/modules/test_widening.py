@@ -107,3 +107,19 @@ def test_redis_gets_no_option_that_would_open_it_after_a_config_rewrite():
     command = widening.redis_command(shown, ip_address("192.0.2.100"), has_password=True)
     assert command == "/usr/bin/redis-server /etc/redis/redis.conf --bind 127.0.0.1 -::1 -192.0.2.100"
     assert not widening.redis_command(shown.replace("redis-server", "wrapper"), ip_address("::2"), has_password=True)
+
+
+@pytest.mark.parametrize("clients", ['allow_from = ["203.0.113.7"]', ""])
+def test_an_edit_lets_no_further_client_reach_a_redis_without_a_password(clients):
+    exec_start = "{ path=/usr/bin/redis-server ; argv[]=/usr/bin/redis-server /etc/redis/redis.conf ; }"
+
+    def module(clients, has_password):
+        command = widening.redis_command(exec_start, ip_address("192.0.2.100"), has_password=has_password)
+        text = f'services = ["redis"]\n{clients}\n[settings.redis]\nExecStart = "{command}"\n'
+        return parse_module(text, Path("redis/module.toml"))
+
+    assert module("allow_from = []", has_password=False).allow_from == ()
+    assert module(clients, has_password=True).allow_from != ()
+    with pytest.raises(ConfigError) as refusal:
+        module(clients, has_password=False)
+    assert len(refusal.value.problems) == 1
