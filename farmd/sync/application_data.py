@@ -62,7 +62,7 @@ def with_confined_mark(release: Manifest, base: Manifest) -> Manifest:
 def note_prepare(release: Path) -> None:
     """Note that what is new in the folder `release` since the switch was built by `prepare`."""
     with suppress(FileNotFoundError):
-        os.utime(_record_file(release))
+        _touch_record(release, _record_file(release).stat().st_mtime_ns)
 
 
 def add_strays(release: Path, folders: Iterable[str]) -> None:
@@ -132,6 +132,7 @@ class NodeLocalData:
             for name in self._strays_in(top, ()):
                 strays.add(name if name == top or places.is_usual_build(name) else places.folder_of(name))
         replace_file(_record_file(self._folder), json.dumps(sorted(strays)).encode())
+        _touch_record(self._folder, self._built_ns)
 
     def _tops(self, *, with_changes: bool) -> list[str]:
         """Return the places that differ from the release, and all at the top of the home."""
@@ -184,6 +185,13 @@ class NodeLocalData:
 def _record_file(release: Path) -> Path:
     """Return the record of strays. It is root's, and lies beside the folder `release`."""
     return release.with_name("strays.json")
+
+
+def _touch_record(release: Path, earlier_ns: int) -> None:
+    """Give the record the present time, but none before `earlier_ns`: a clock that is set back makes no strays."""
+    os.utime(_record_file(release))
+    if _record_file(release).stat().st_mtime_ns < earlier_ns:
+        os.utime(_record_file(release), ns=(earlier_ns, earlier_ns))
 
 
 def _is_real_folder(path: Path) -> bool:

@@ -192,3 +192,16 @@ def test_a_refusal_in_the_journal_is_named_until_the_next_release_is_prepared(sh
     assert shop.deploy(DECLARED) is None
     shop.first.upkeep.read_refusals()
     assert shop.findings(shop.first) == {}
+
+
+def test_a_clock_that_is_set_back_turns_no_build_into_data(shop):
+    declared = 'disposable = ["media", "public", "~/notes"]'
+    shop.also_prepare = lambda agent: agent.write("assets/once.css", "built")
+    assert shop.deploy(declared) is None
+    shop.also_prepare = lambda agent: None
+    before_the_step_s = time.time() + 3600
+    for path in (shop.first.site / "assets/once.css", shop.first.home / "strays.json"):
+        os.utime(path, (before_the_step_s, before_the_step_s))
+
+    assert shop.deploy(declared) is None
+    assert shop.findings(shop.first) == {}
