@@ -56,7 +56,8 @@ class ApplicationCluster:
 
     def set_up_shop(self):
         """Type the guide's commands, and return their output."""
-        lines = [f"DATABASE_HOST={self._database_host}", f'DATABASE_PASSWORD="{PASSWORD}"', "GREETING=hello"]
+        password = PASSWORD.replace("$", "\\$")
+        lines = [f"DATABASE_HOST={self._database_host}", f'DATABASE_PASSWORD="{password}"', "GREETING=hello"]
         self.lab.server("node1").path("/opt/shop.env").write_text("\n".join(lines) + "\n")
         sh(self.lab, "node1", make_shop())
         commands = recipe(GUIDE, "--env-file").replace("--agree-tos", f"--agree-tos --server {self._acme_url}")
