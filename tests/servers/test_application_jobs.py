@@ -77,8 +77,14 @@ class Tasks:
         return json.loads(sh(self.lab, node, "farmctl --json status"))["data"]["applications"][0]
 
     def owner(self, node="node1"):
-        self.farm.wait("the worker runs", lambda: len(self.status(node)["workers"]["mail"]) == 1, seconds=120)
-        return self.status(node)["workers"]["mail"][0]
+        owners = []
+
+        def has_one_owner():
+            owners[:] = self.status(node)["workers"]["mail"]
+            return len(owners) == 1
+
+        self.farm.wait("the worker runs", has_one_owner, seconds=120)
+        return owners[0]
 
     def wait_timer(self, state, node="node1"):
         """Wait until the timer's last run is in `state`, and return that run."""
