@@ -8,6 +8,7 @@ import signal
 import subprocess
 import tempfile
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import dataclass, field, replace
 from ipaddress import ip_address
@@ -212,6 +213,8 @@ class ProxyRig:
 async def proxy_rig():
     with tempfile.TemporaryDirectory() as folder:  # The path of a socket must be short.
         rig = ProxyRig(Path(folder))
+        loop, threads = asyncio.get_running_loop(), ThreadPoolExecutor()
+        loop.set_default_executor(threads)
         for number, (name, application) in enumerate(rig.applications.items(), 1):
             application.runs.set()
             rig.listeners[name] = await asyncio.start_server(application.serve, f"{NETWORK}.{number}", APPLICATION_PORT)
@@ -220,3 +223,6 @@ async def proxy_rig():
                 yield rig
         finally:
             rig.close()
+            # The thread of a cancelled step goes on, and may still write into the folder.
+            loop.set_default_executor(ThreadPoolExecutor())
+            await asyncio.to_thread(threads.shutdown)
