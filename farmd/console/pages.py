@@ -3,39 +3,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import quote, urlencode
 
 from farmd.base.errors import FarmError
-from farmd.base.phrases import with_node_name
 from farmd.base.terminal import printable
-from farmd.console.commands import CommandQuestion, build_question, is_stopped, with_prediction
+from farmd.console.change_pages import CHANGE_PAGES
+from farmd.console.commands import is_stopped
+from farmd.console.page import MakePage, Page, PageAddress, get_from_all
 from farmd.console.seen import Seen
 from farmd.console.texts import moment, say
-from farmd.console.views import add, overview, traffic
 from farmd.console.views import events as eventlist
 from farmd.console.views import node as nodepage
+from farmd.console.views import overview, traffic
 from farmd.console.views import service as servicepage
 from farmd.console.views import story as storypage
-from farmd.console.views.board import ServiceKind, Statement, services
+from farmd.console.views.board import ServiceKind, services
 from farmd.console.views.charts import numbers
 from farmd.console.views.comparison import comparison
-from farmd.console.views.editor import validation_errors
 from farmd.console.views.replicas import replica_pair
 from farmd.console.views.shared_paths import path_facts
 from farmd.console.views.timeline import MOST_LINES, SPANS_S, NodeHistory, chart
 from farmd.console.visit import ClusterPoller, Visit, with_old_events
 from farmd.findings.catalogue.console import (
-    MODULE_NAME_TAKEN,
-    NO_MODULE_TO_EDIT,
     NO_PAGE_OF_NODE,
     NO_PAGE_OF_SERVICE,
-    NO_SUCH_TEMPLATE,
 )
-from farmd.model.answers import PlanData
 from farmd.model.reach import clients_text
 from farmd.model.runtime.callers import AccessRole
 from farmd.model.storydata import StoryData
@@ -44,34 +39,8 @@ from farmd.traffic.history import ALL_SERVICES
 _LATEST, _LATEST_LINES = 5, 20
 _OUTPUT_BYTES = 32768
 _CHART_POINTS = 180
-_OTHERS_S = 2.0
-"""How long to wait for other nodes' answers."""
 _WATCHED_S = 1.0
 """How long to wait for an answer that an open page asks for each second."""
-
-
-@dataclass(frozen=True, slots=True)
-class Page:
-    """A template with its values."""
-
-    template: str
-    title: str
-    seen: Seen
-    here: str = "overview"
-    """Which tab it belongs to."""
-    values: Mapping[str, Any] = field(default_factory=dict)
-    answers: Sequence[Statement] = ()
-
-
-@dataclass(frozen=True, slots=True)
-class PageAddress:
-    """The parameters in the path and the query of a requested page."""
-
-    path: Mapping[str, str]
-    query: Mapping[str, str]
-
-
-MakePage = Callable[[ClusterPoller, Visit, PageAddress], Awaitable[Page]]
 
 
 async def overview_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
@@ -243,121 +212,9 @@ async def story_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -
     return Page("story.html", story_data["text"], seen, "events", values, answers)
 
 
-async def command_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
-    """Build the page that asks for confirmation before a command."""
-    seen = await poller.poll(visit)
-    asked = await with_preview(visit, seen, build_question(seen, wanted.path["what"], wanted.query))
-    return Page("command.html", asked.title, seen, values={"question": asked, "loss": ""})
-
-
-async def with_preview(visit: Visit, seen: Seen, asked: CommandQuestion) -> CommandQuestion:
-    """Return the question `asked` with the nodes' shares before and after; unchanged if farmd cannot predict them."""
-    if asked.preview is not None:
-        with suppress(FarmError):
-            return with_prediction(seen, asked, asked.preview, (await visit.get(asked.preview.path)).data)
-    return asked
-
-
 async def join_page(poller: ClusterPoller, visit: Visit, _: PageAddress) -> Page:
     """Build the page that explains how to add a node."""
     return Page("join.html", say("join.title"), await poller.poll(visit), values={"invitation": None})
-
-
-async def add_vip_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
-    """Build the page with the form for a VIP and its ports. `?vip=ADDRESS` fills it in."""
-    values = {"given": wanted.query}
-    return Page("add-vip.html", say("vip.title"), await poller.poll(visit), "configuration", values)
-
-
-async def add_module_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
-    """Build the current step of adding a module: choose a template, enter its VIP and options, or review the plan."""
-    seen, given = await poller.poll(visit), wanted.query
-    ready = given.get("ready", "")
-    if not ready:
-        catalogues = await _get_from_all(seen, visit, "catalogue")
-        choice = {
-            "unmanaged": add.unmanaged_services(catalogues),
-            "kinds": add.templates_by_mode(catalogues[seen.asked]),
-        }
-        return Page("add-module.html", say("add.title"), seen, values=choice)
-    node = given.get("node", seen.asked)
-    catalogue = (await visit.get("/v1/catalogue")).data
-    if ready not in catalogue["modules"]:
-        raise NO_SUCH_TEMPLATE.error(template=ready)
-    names = ("vip", "service", "ports", "with", "to", "allow_from")
-    asked = {name: given[name].strip() for name in names if given.get(name)}
-    asked["directories"] = given.get("directories", "").replace("\r", "")
-    values: dict[str, Any] = {
-        "given": given,
-        "node": node,
-        "mode": catalogue["modes"][ready],
-        "title": catalogue["modules"][ready],
-    }
-    if "vip" in asked:
-        try:
-            name = given.get("name", "").strip() or ready
-            if name in seen.module_names():
-                raise MODULE_NAME_TAKEN.error(module=name)
-            path = f"{seen.api(node)}/catalogue/{quote(ready, safe='')}"
-            plan = (await visit.command("POST", path, asked)).data
-            plan["notes"] = [with_node_name(node, note) for note in plan["notes"]]
-            return plan_page(seen, name, plan, data_on=node if values["mode"] == "mirror" else "")
-        except FarmError as error:
-            values["failure"] = add.with_field_names(error)
-    return Page("add-module-where.html", say("add.title"), seen, values=values)
-
-
-def plan_page(seen: Seen, name: str, plan: PlanData, failure: FarmError | None = None, *, data_on: str) -> Page:
-    """Build the page on which the user reviews and edits the `plan` for the new module `name`.
-
-    `failure` is the error of an earlier attempt, which the page shows. `data_on` is the node that has the module's
-    data; "" if there is none.
-    """
-    values: dict[str, Any] = {
-        "name": name,
-        "plan": plan,
-        "forecast": add.forecast(plan),
-        "failure": failure,
-        "data_on": data_on,
-    }
-    values["validation_errors"] = validation_errors(failure, plan["text"], name) if failure else []
-    return Page("add-module-plan.html", say("add.title"), seen, values=values)
-
-
-async def _get_from_all(seen: Seen, visit: Visit, what: str) -> dict[str, Any]:
-    """Fetch `/v1/WHAT` from every node that answers, and return the data by node name, the console's own node first.
-
-    Raises FarmError if that node fails.
-    """
-    local_data = (await visit.get(f"/v1/{what}")).data
-    return {seen.asked: local_data} | await visit.get_of_nodes(seen, seen.others, what, _OTHERS_S)
-
-
-async def configuration_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
-    """Build the editor page for farm.toml, or with `?module=NAME` for a module's file, with the list of revisions."""
-    current = (await visit.get("/v1/configuration")).data
-    module, modules = wanted.query.get("module", ""), current.get("modules", {})
-    if module and module not in modules:
-        raise NO_MODULE_TO_EDIT.error(module=module)
-    values = {
-        "current": current["revision"],
-        "module": module,
-        "modules": list(modules),
-        "text": modules[module] if module else current["farm_toml"],
-        "revisions": (await visit.get("/v1/configuration/revisions")).data["revisions"],
-        "difference": [],
-        "prices": [],
-        "theirs": [],
-        "looked_at": await _revision(visit, wanted.query.get("revision", "")),
-        "validation_errors": [],
-        "change_summary": "",
-    }
-    return Page("configuration.html", say("config.title"), await poller.poll(visit), "configuration", values)
-
-
-async def _revision(visit: Visit, number: str) -> Mapping[str, Any] | None:
-    """Fetch the configuration's revision `number` with its changes; None if `number` is not a number."""
-    return (await visit.get(f"/v1/configuration/revisions/{number}")).data if number.isdecimal() else None
 
 
 async def users_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
@@ -375,7 +232,7 @@ async def upgrade_page(poller: ClusterPoller, visit: Visit, _: PageAddress) -> P
     seen = await poller.poll(visit)
     values: dict[str, Any] = {"installed": "", "lines": []}
     try:
-        answers = await _get_from_all(seen, visit, "upgrade")
+        answers = await get_from_all(seen, visit, "upgrade")
         last = max(
             answers.values(), key=lambda state: state.get("of_all_at", "")
         )  # It may have begun at another server.
@@ -405,13 +262,10 @@ PAGES: tuple[tuple[str, MakePage, AccessRole], ...] = (
     ("/mirrors/{name}", service_page, AccessRole.MONITOR),
     ("/events", events_page, AccessRole.MONITOR),
     ("/stories/{name}", story_page, AccessRole.MONITOR),
-    ("/order/{what}", command_page, AccessRole.CONTROL),
     ("/add/server", join_page, AccessRole.ADMIN),
-    ("/add/vip", add_vip_page, AccessRole.ADMIN),
-    ("/add/module", add_module_page, AccessRole.ADMIN),
-    ("/configuration", configuration_page, AccessRole.ADMIN),
     ("/users", users_page, AccessRole.ADMIN),
     ("/upgrade", upgrade_page, AccessRole.ADMIN),
     ("/nodes/{name}/errands/{errand}", operation_page, AccessRole.MONITOR),
+    *CHANGE_PAGES,
 )
 """Each page's path, the function that builds it, and the least role that may see it."""

@@ -231,7 +231,7 @@ def test_an_open_page_goes_on_at_another_server(
     site.cluster.said["node1"]["members"][1]["address"] = "127.0.0.1"
     with RunningStage(site) as stage:
         first, second = stage.open(), stage.open(tls=tls)
-        monkeypatch.setattr("farmd.console.site.PORT", second)
+        monkeypatch.setattr("farmd.console.renderer.PORT", second)
         context = chromium.new_context(ignore_https_errors=True)
         page = context.new_page()
         sign_in(page, first, "monitor")
