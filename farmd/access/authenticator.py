@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Callable
 from dataclasses import replace
@@ -10,6 +11,7 @@ from dataclasses import replace
 from farmd.access import passes, secrets
 from farmd.access.accounts import Account, Accounts
 from farmd.access.passes import LoginSession
+from farmd.access.signouts import SignOuts
 from farmd.base.clock import utc_of_s
 from farmd.config.farm.keyring import KeyRing
 from farmd.findings.catalogue.accounts import (
@@ -17,6 +19,7 @@ from farmd.findings.catalogue.accounts import (
     API_TOKEN_INVALID,
     NO_ACCOUNT_FOR_LOGIN,
     PASS_UNCHECKABLE,
+    SESSION_SIGNED_OUT,
     SESSION_WITHOUT_CLUSTER,
     TICKET_UNCHECKABLE,
 )
@@ -37,8 +40,18 @@ class Authenticator:
         self._ring = ring
         self.accounts: Accounts = {}
         """The current accounts, which `farmd.daemon.admin.users` keeps up to date."""
+        self.sign_outs: SignOuts = {}
+        """The ended sessions, which `farmd.daemon.admin.sessions` keeps up to date."""
+        self.has_caught_up = asyncio.Event()
+        """Cleared while a farmd that has just started asks the other nodes for both lists."""
+        self.has_caught_up.set()
         self.may_administer = may_administer
         """Whether commands of administrators are taken from this address of the network now."""
+
+    async def wait_for_lists(self, authorization: str | None) -> None:
+        """Wait until this node can judge the Authorization header. Nodes' passes never wait: they fetch the lists."""
+        if (authorization or "").removeprefix(_SCHEME).startswith((_SESSION, _TOKEN)):
+            await self.has_caught_up.wait()
 
     def caller(self, authorization: str | None, *, local: str | None) -> tuple[Caller, str]:
         """Identify the caller from the Authorization header, and return it with the digest of the request it may make.
@@ -76,14 +89,14 @@ class Authenticator:
         account = self.accounts.get(name)
         if self._ring is None or account is None or not account.is_there or account.is_program:
             raise NO_ACCOUNT_FOR_LOGIN.error(name=name)
-        now_s = int(time.time())
-        return account, self._session_text(account, LoginSession(name, now_s, now_s))
+        now_s = time.time()
+        return account, self._session_text(account, LoginSession(name, now_s, int(now_s)))
 
     def session(self, text: str) -> tuple[Account, LoginSession]:
         """Return the account and the session that the session `text` stands for. NotPermitted if it has ended."""
         if self._ring is None:
             raise SESSION_WITHOUT_CLUSTER.error()
-        return passes.read_session(self._ring, self.accounts, text.removeprefix(_SESSION), time.time())
+        return self._read_session(self._ring, text.removeprefix(_SESSION))
 
     def renewed(self, text: str) -> str:
         """Return the session `text` sealed anew, with the current time as its last use.
@@ -107,8 +120,14 @@ class Authenticator:
         """
         if self._ring is None or not address:
             raise TICKET_UNCHECKABLE.error()
-        account, session = passes.read_session(self._ring, self.accounts, ticket, time.time(), address)
+        account, session = self._read_session(self._ring, ticket, address)
         return account, self._session_text(account, session)
+
+    def _read_session(self, ring: KeyRing, text: str, address: str = "") -> tuple[Account, LoginSession]:
+        account, session = passes.read_session(ring, self.accounts, text, time.time(), address)
+        if session.ident in self.sign_outs:
+            raise SESSION_SIGNED_OUT.error()
+        return account, session
 
     def _session_text(self, account: Account, session: LoginSession) -> str:
         """Return the sealed text of `session`, with the prefix that marks it as a session."""

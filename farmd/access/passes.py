@@ -7,7 +7,8 @@ Pure. The text is `CLAIMS.SEAL`, both in base64url; CLAIMS is a JSON list. There
   it holds. An eavesdropper can at most repeat that request within the hour.
 - a *session* of a person: [name, began, seen]. It ends after half an hour without use, and after twelve hours at most
   (for the role `monitor`: only after 30 days). It also ends when the password changes or the account is removed,
-  because the password's hash is part of the seal, and when the cluster drops the key with which it began.
+  because the password's hash is part of the seal, and when the cluster drops the key with which it began. Those
+  whose users have signed out are listed in `signouts`.
 - a *ticket*: continues a session at another server's console. It is good for two minutes, and only from the address of
   the browser that got it. So a thief cannot use it, and an attacker cannot sign a victim in with the attacker's ticket.
 
@@ -49,11 +50,17 @@ class LoginSession:
     """A person who has logged in."""
 
     name: str
-    began_s: int
+    began_s: float
+    """With fractions of a second, so that it tells two sessions of one person apart."""
     seen_s: int
     key_id: int | None = field(default=None, compare=False)
     """The key that has sealed it; None for a new session. Renewals and tickets keep that key: otherwise a session
     that was forged with a stolen key would survive a change of keys by being used during it."""
+
+    @property
+    def ident(self) -> str:
+        """What all renewals and tickets of this session have in common."""
+        return f"{self.name} {self.began_s!r}"
 
 
 def digest(method: str, target: str, body: bytes) -> str:

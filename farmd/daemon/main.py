@@ -26,6 +26,7 @@ from farmd.cluster.engine.config_store import KeyedConfig
 from farmd.config import excerpt
 from farmd.config.farm import reader
 from farmd.config.farm.values import Member, ServerConfig
+from farmd.daemon.admin.access_lists import AccessLists
 from farmd.daemon.admin.certificate import ServerCertificate
 from farmd.daemon.admin.errands import ErrandRoutes
 from farmd.daemon.admin.load import ServerLoad
@@ -33,6 +34,7 @@ from farmd.daemon.admin.openid import OpenIdRoutes
 from farmd.daemon.admin.operations import Operations
 from farmd.daemon.admin.patching import Patching
 from farmd.daemon.admin.scheduler import Scheduler
+from farmd.daemon.admin.sessions import Sessions
 from farmd.daemon.admin.support import SupportRoutes
 from farmd.daemon.admin.upgrade import PackageUpgrade
 from farmd.daemon.admin.uploads import Uploads
@@ -174,7 +176,9 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
         daemon.emit("configuration.edited", put_aside)
     daemon.guard = Authenticator(newest.ring, nodes.may_administer)
     daemon.add(nodes)
-    daemon.add(Users(config.state_dir, daemon.guard, nodes, daemon.emit))
+    daemon.add(users := Users(config.state_dir, daemon.guard, nodes, daemon.emit))
+    daemon.add(sessions := Sessions(config.state_dir, daemon.guard, nodes, daemon.emit))
+    daemon.add(AccessLists(config, (users.accounts, sessions.sign_outs), daemon.guard, daemon.heard))
     daemon.add(OpenIdRoutes(arguments.config.parent, config.state_dir, daemon.guard, nodes, daemon.emit))
     reload, faults = daemon.reload_revision, partial(examine, now=config, has_left=arguments.has_left_the_farm)
     coordinator = ChangeCoordinator(

@@ -45,6 +45,7 @@ _OF_ONE_CLUSTER = (
     "voters",
     "registers/cells",
     "accounts.json",
+    "sign-outs.json",
     "openid-owners.json",
     "secrets.json",
     "secrets",

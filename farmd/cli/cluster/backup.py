@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 def _files_outside_revisions(config: FarmConfig) -> dict[str, Path]:
     """Return the paths, by name, of what a backup holds besides a revision: accounts, secrets, OpenID, console TLS."""
-    state_files = ("accounts.json", "openid-owners.json", "secrets.json")
+    state_files = ("accounts.json", "sign-outs.json", "openid-owners.json", "secrets.json")
     config_files = ("openid.toml", "console.pem", "console.key")
     return {name: config.state_dir / name for name in state_files} | {
         name: config.path.with_name(name) for name in config_files

@@ -48,6 +48,7 @@ _ROUTINE = (
     "request.done",
     "share.",
     "user.logged_in",
+    "user.logged_out",
     "view.started",
     "weight.changed",
 )

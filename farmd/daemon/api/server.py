@@ -35,7 +35,7 @@ from farmd.daemon.api.openapi import describe
 from farmd.daemon.runtime.controller import EmitEvent
 from farmd.daemon.runtime.events import command_context
 from farmd.daemon.runtime.routes import ApiRoute, NoBody, Query
-from farmd.findings.catalogue.accounts import TOKEN_ONLY_DEPLOYS
+from farmd.findings.catalogue.accounts import RIGHTS_CHANGED, TOKEN_ONLY_DEPLOYS
 from farmd.findings.catalogue.api import (
     ALONE_NEEDS_ADMIN,
     BODY_WITHOUT_LENGTH,
@@ -178,7 +178,9 @@ class _Api:
             uid = getattr(request.state, "uid", 0)
             is_local = uid not in _DYNAMIC_USERS and not request.scope.get(_NETWORK, False)
             local = _local_user_name(uid, request) if is_local else None
-            caller, bound_digest = self._guard.caller(request.headers.get("authorization"), local=local)
+            authorization = request.headers.get("authorization")
+            await self._guard.wait_for_lists(authorization)
+            caller, bound_digest = identified = self._guard.caller(authorization, local=local)
             remedy = f"Log in as somebody with the role {path.role}"
             if not is_local and caller.role is AccessRole.ADMIN:
                 client = request.headers.get("farmd-client", "")
@@ -205,6 +207,9 @@ class _Api:
                 request.path_params["verb"] = canonical_verb
             if path.method == "GET" or not path.is_command:
                 data = await path.call(request)
+                # A long poll may outlast its caller's session or role.
+                if path.method == "GET" and self._guard.caller(authorization, local=local) != identified:
+                    raise RIGHTS_CHANGED.error()
             else:
                 with command_context(caller.name) as command:
                     data = await path.call(request)

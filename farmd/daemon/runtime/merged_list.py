@@ -12,7 +12,7 @@ from typing import Any, Generic, TypeVar
 from farmd.base.errors import writing
 from farmd.base.files.durable import replace_file
 from farmd.base.net.codec import to_json
-from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.daemon.runtime.peers import ANSWER_S, ClusterNodes
 
 T = TypeVar("T")
 COMPARE_S = 30.0
@@ -76,14 +76,17 @@ class MergedList(Generic[T]):
         """Merge the entries that another node has sent. Raises FarmError."""
         await self.merge(self._form.parse(body.text))
 
-    async def fetch(self, node: str) -> None:
+    async def fetch(self, node: str, within_s: float = ANSWER_S) -> None:
         """Fetch the list of `node`, and merge it in. Raises FarmError."""
-        await self.take(ListBody((await self._nodes.call(node, "GET", self._route)).data["text"]))
+        answer = await self._nodes.call(node, "GET", self._route, within_s=within_s)
+        await self.take(ListBody(answer.data["text"]))
 
-    async def publish(self, changed: Mapping[str, T]) -> None:
+    async def publish(self, changed: Mapping[str, T], within_s: float = ANSWER_S) -> None:
         """Merge the `changed` entries in, and send them to the other nodes. A node that is down fetches them later."""
         await self.merge(changed)
-        await self._nodes.call_all("POST", self._route, to_json(ListBody(self._form.render(changed))))
+        await self._nodes.call_all(
+            "POST", self._route, to_json(ListBody(self._form.render(changed))), within_s=within_s
+        )
 
     async def merge(self, other: Mapping[str, T]) -> None:
         """Merge the entries `other` in, and store the result. Raises FarmError if the disk refuses."""

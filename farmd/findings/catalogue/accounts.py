@@ -37,6 +37,7 @@ USERS_UNREADABLE = refusal(
     "Copy it from another node",
     raises=BadRequest,
 )
+SIGN_OUTS_UNREADABLE = USERS_UNREADABLE.variant(about="the list of ended sessions")
 PASSWORD_TOO_SHORT = refusal(
     "password-too-short",
     "password",
@@ -94,6 +95,8 @@ NOT_AN_APPLICATION = NOT_A_USER_NAME.variant(about="application", remedy="Give t
 SESSION_INVALID = refusal(
     "session-invalid", "your session", "it is not valid any more", "Log in again", raises=NotPermitted
 )
+SESSION_SIGNED_OUT = SESSION_INVALID.variant(text="you have signed out")
+RIGHTS_CHANGED = SESSION_INVALID.variant(text="your role changed while you waited", remedy="Ask again")
 SESSION_WITHOUT_CLUSTER = SESSION_INVALID.variant(text="this server is not in a cluster", remedy="Ask another node")
 TICKET_UNCHECKABLE = SESSION_INVALID.variant(about="your ticket", text="this node cannot check it")
 SESSION_EXPIRED = refusal("session-expired", "your session", "it has expired", "Log in again", raises=NotPermitted)

@@ -25,6 +25,7 @@ from farmd.client import Answer
 from farmd.config.farm.keyring import KeyRing
 from farmd.console.site import Console
 from farmd.daemon.admin.openid import OpenIdRoutes
+from farmd.daemon.admin.sessions import Sessions
 from farmd.daemon.admin.users import Users
 from farmd.daemon.api import server
 from farmd.daemon.runtime.routes import ApiRoute
@@ -108,6 +109,7 @@ class Site:
             guard.accounts = new
         people = Users(folder, guard, AloneNodes(), self.farm.log.append)  # type: ignore[arg-type]
         guard.accounts = guard.accounts or new
+        sessions = Sessions(folder, guard, AloneNodes(), self.farm.log.append)
         company = OpenIdRoutes(folder, folder, guard, AloneNodes(), self.farm.log.append)  # type: ignore[arg-type]
         self.commands: list[dict[str, Any]] = []
         """What was asked of the paths below."""
@@ -127,7 +129,7 @@ class Site:
             ApiRoute("/v1/configuration", "Change", self._take, "POST"),
         )
         self._api = server.from_network(
-            server.build(self.farm, [*people.routes, *company.routes, *more, *usual], guard)
+            server.build(self.farm, [*people.routes, *sessions.routes, *company.routes, *more, *usual], guard)
         )
         self.cookies: dict[str, str] = {}
         self.forget()

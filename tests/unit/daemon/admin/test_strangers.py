@@ -31,8 +31,8 @@ from farmd.base.errors import NotPermitted
 from farmd.base.net.httpd import ClientLimits, HttpServer, listening_at
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import Delivery
-from farmd.daemon.admin import users
-from farmd.daemon.admin.users import Users
+from farmd.daemon.admin import sessions
+from farmd.daemon.admin.sessions import Sessions
 from farmd.daemon.api import server as api
 from farmd.daemon.membership.join import ClusterAdmission
 from farmd.daemon.modules import routes
@@ -54,7 +54,7 @@ def tell(kind: str, text: str, data: Mapping[str, Any] | None = None) -> None:
 def api_of(folder: Path, more: Sequence[ApiRoute] = (), known: Authenticator | None = None) -> Any:
     """The API for the network, with the paths where strangers may give more than a name: log in, and join."""
     known = known or Authenticator(KeyRing.new())
-    people = Users(folder, known, None, tell)  # type: ignore[arg-type]
+    people = Sessions(folder, known, None, tell)  # type: ignore[arg-type]
     keeper: Any = SimpleNamespace(farm_toml=folder / "farm.toml")
     config: Any = SimpleNamespace(run_dir=folder, port=4804, delivery=Delivery.FLOOD, me=farms.config().me)
     paths = [*people.routes, *ClusterAdmission(keeper, config, tell).routes, *more]
@@ -105,10 +105,10 @@ async def test_wrong_passwords_leave_few_events_and_nothing_that_was_typed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     events, clock = [], SimpleNamespace(monotonic=lambda: 0.0)
-    monkeypatch.setattr(users, "time", clock)
+    monkeypatch.setattr(sessions, "time", clock)
     known = Authenticator(KeyRing.new())
     known.accounts = accounts.with_account({}, "ops", AccessRole.ADMIN, secrets.hash_password("the right password"))
-    people = Users(tmp_path, known, SimpleNamespace(others=[]), lambda *event: events.append(event))
+    people = Sessions(tmp_path, known, SimpleNamespace(others=[]), lambda *event: events.append(event))
     app = api.from_network(api.build(FakeFarmd(tmp_path), people.routes, known))
 
     for name in ("SECRET", "SECRET", "ops"):
@@ -191,7 +191,7 @@ async def test_while_keys_change_only_the_clusters_servers_administer_it(tmp_pat
 async def test_who_guesses_many_passwords_at_once_gets_no_more_of_them(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("farmd.daemon.admin.users._WRONG_S", 0.0)
+    monkeypatch.setattr("farmd.daemon.admin.sessions._WRONG_S", 0.0)
     tried: list[str] = []
 
     def log_in(_: Authenticator, name: str, password: str) -> None:
