@@ -65,6 +65,7 @@ if TYPE_CHECKING:
     from farmd.model.module_options import MirrorOptions, ReadyOptions
     from farmd.model.operations import OperationProgress
     from farmd.model.patching import PatchData, PatchJobData
+    from farmd.model.plans import Consenter
     from farmd.model.refusals import BlockList, BlockResult
     from farmd.model.restore import RestoreTaskData
     from farmd.model.storydata import StoryData, StoryList
@@ -146,11 +147,14 @@ class Client:
         *,
         token: str = "",
         ca_file: Path | str | None = None,
+        consenter: Consenter | None = None,
     ) -> None:
         """Create a client. With `node`, the farmd at `path` forwards each call to that node.
 
         A URL needs a `token`. Its certificate must be signed by `ca_file`, or else by an authority of this system.
+        `consenter`, such as `Consent(yes=True)`, answers the plan of each change that needs consent.
         """
+        self._consenter = consenter
         self.path = Path(path)
         self.timeout_s = timeout_s
         self._node = node
@@ -301,7 +305,7 @@ class Client:
 
     def reload(self) -> Answer[Operation]:
         """Make farmd read farm.toml again. farmd refuses an invalid file, and then changes nothing."""
-        return self._call("POST", "/v1/reload", "Operation", {})
+        return self._change("POST", "/v1/reload", "Operation", {})
 
     def reloaded(self) -> Answer[Operation]:
         """Ask whether the last reload is over. `accepted` is False while farmd is about to restart for it."""
@@ -369,7 +373,7 @@ class Client:
 
         Refused without `force` if nobody would serve any more.
         """
-        return self._call("POST", "/v1/leave", "Operation", {"force": force, "within_seconds": within_s})
+        return self._change("POST", "/v1/leave", "Operation", {"force": force, "within_seconds": within_s})
 
     def install_certificate(self, chain: str, key: str) -> Answer[Operation]:
         """Install the certificate that the console presents when a browser's URL has a host name."""
@@ -745,7 +749,33 @@ class Client:
 
     def _post_member_command(self, member: str, what: str, body: dict[str, Any]) -> Answer[Operation]:
         """Post the command `what`, such as `drain`, for the node `member`."""
-        return self._call("POST", f"/v1/members/{quote(member, safe='')}/{what}", "Operation", body)
+        return self._change("POST", f"/v1/members/{quote(member, safe='')}/{what}", "Operation", body)
+
+    def _change(
+        self, method: str, target: str, kind: str, body: dict[str, Any] | None = None, *, extra_s: float = 0.0
+    ) -> Answer[Any]:
+        """Ask for a change of `farmd.model.changes`, as `_call` does. Its plan goes to the consenter if need be.
+
+        Consent is sent only to a node that has asked for it, because a node of an earlier release would refuse it.
+        """
+        if self._consenter is None:
+            return self._call(method, target, kind, body, extra_s=extra_s)
+        if self._consenter.is_dry_run:
+            from farmd.base.net.codec import from_json
+            from farmd.model.changes import plan_path
+            from farmd.model.plans import ChangePlan
+
+            answer = self._call(method, plan_path(target), "ChangePlan", body, extra_s=extra_s)
+            self._consenter.consent_to(from_json(ChangePlan, answer.data))
+        try:
+            return self._call(method, target, kind, body, extra_s=extra_s)
+        except FarmError as error:
+            from farmd.findings.consent import unanswered_plan
+
+            if (plan := unanswered_plan(error)) is None:
+                raise
+        consent = self._consenter.consent_to(plan)
+        return self._call(method, target, kind, (body or {}) | asdict(consent), extra_s=extra_s)
 
     def _call(
         self, method: str, target: str, kind: str, body: dict[str, Any] | None = None, *, extra_s: float = 0.0

@@ -53,6 +53,7 @@ nav:
       - how-to/add-remove-node.md
       - how-to/reboot.md
       - how-to/upgrade.md
+      - how-to/changes.md
       - how-to/operations.md
       - how-to/go-back.md
       - how-to/backup-restore.md

@@ -20,6 +20,7 @@ from farmd.cli.output import print_note, say
 from farmd.cli.overview import HELP_OPTIONS, command_path_in, overview, positional_words, suggest_commands
 from farmd.cli.session import Session
 from farmd.cli.waiting import normalize_durations
+from farmd.model.changes import CHANGING_COMMANDS
 
 # Typer exports no name for the class of all usage errors; it is the parent of the one that it does export.
 _UsageError: type[Exception] = typer.BadParameter.__bases__[0]
@@ -71,7 +72,8 @@ def build_app(arguments: Sequence[str] | None = None) -> typer.Typer:
             groups[group].callback(invoke_without_command=True)(_help_if_alone)
             app.add_typer(groups[group], name=group)
         module, function = implementation_of(path)
-        add_verb(groups[group], getattr(import_module(module), function), name=name, **_registration_options(path))
+        listing = {"name": name, "is_change": path in CHANGING_COMMANDS, **_registration_options(path)}
+        add_verb(groups[group], getattr(import_module(module), function), **listing)
     return app
 
 

@@ -7,17 +7,22 @@ import inspect
 import platform
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 from typer.core import TyperCommand
 
+from farmd.cli.consent import PlanShown, TerminalConsenter
 from farmd.cli.output import print_note
 from farmd.cli.session import ALL, VERBS, Session, run_on_all_nodes
 from farmd.cli.waiting import Waiting, normalize_durations
-from farmd.findings.catalogue.usage import BAD_AFFINITY, COMMAND_IS_FOR_ONE_NODE, COMMAND_IS_LOCAL, CONSENT_NEEDED
+from farmd.findings.catalogue.consent import CONSENT_NEEDED
+from farmd.findings.catalogue.usage import BAD_AFFINITY, COMMAND_IS_FOR_ONE_NODE, COMMAND_IS_LOCAL
 from farmd.model.network.rules import Affinity
+from farmd.model.plans import Consent
 
 # readable=False: Typer would report an unreadable socket as a usage error. The client raises NotPermitted instead.
 SocketOption = Annotated[
@@ -59,7 +64,12 @@ ConfigOption = Annotated[
     Path,
     typer.Option("--config", metavar="FILE", readable=False, help="This node's farm.toml; its folder has the modules"),
 ]
-YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation")]
+YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Agree to the plan without a question")]
+_DryRunOption = Annotated[bool, typer.Option("--dry-run", "-n", help="Only show the plan")]
+_AcceptCodesOption = Annotated[
+    list[str] | None,
+    typer.Option("--accept", metavar="CODE", help="Take a risk that --yes does not cover. The plan names its code"),
+]
 
 
 def add_verb(app: typer.Typer, function: Callable[..., None], implied: Sequence[str] = (), **listing: Any) -> None:
@@ -74,6 +84,8 @@ def add_verb(app: typer.Typer, function: Callable[..., None], implied: Sequence[
     if waiting := Waiting.of(own_parameters):
         own_parameters = [waiting.as_option(parameter) for parameter in own_parameters]
     added = [parameter for parameter in _COMMON if parameter.name not in taken]
+    is_change = listing.pop("is_change", False)
+    consenting = [parameter for parameter in _CONSENTING if is_change and parameter.name not in taken]
     settings = {"name": function.__name__.replace("_", "-"), **listing, **VERBS[function]}
     any_node, one_node = settings.pop("any_node"), settings.pop("one_node", False)
     one_node_without = settings.pop("one_node_without", "")
@@ -94,6 +106,13 @@ def add_verb(app: typer.Typer, function: Callable[..., None], implied: Sequence[
         """Call the verb with a session built from the global options, once for each node with `--node all`."""
         session = (arguments["context"] if "context" in taken else arguments.pop("ctx")).obj
         session = session.override(**{parameter.name: arguments.pop(parameter.name) for parameter in added})
+        if is_change:
+            given = {parameter.name: arguments.pop(parameter.name) for parameter in consenting}
+            accept = (arguments | given)["accept"] or ()
+            consent = Consent((arguments | given)["yes"], (accept,) if isinstance(accept, str) else tuple(accept))
+            may_be_asked = session.node != ALL or in_turn  # The nodes' threads cannot share the terminal.
+            person = TerminalConsenter(consent, given.get("dry_run", False), session.json, may_be_asked)
+            session = replace(session, consenter=person)
         if session.node is not None and not any_node:
             raise COMMAND_IS_LOCAL.error()
         if session.node == ALL and (one_node or (one_node_without and arguments[one_node_without] is None)):
@@ -101,11 +120,16 @@ def add_verb(app: typer.Typer, function: Callable[..., None], implied: Sequence[
         if waiting:
             arguments = waiting.verb_arguments(arguments)
         if session.node == ALL and not in_turn:
-            run_on_all_nodes(session, lambda on_node: function(on_node, **arguments))
+            run_on_all_nodes(session, lambda on_node: call(on_node, arguments))
         else:
+            call(session, arguments)
+
+    def call(session: Session, arguments: dict[str, Any]) -> None:
+        with suppress(PlanShown):
             function(session, **arguments)
 
-    parameters = [parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in (*own_parameters, *added)]
+    parameters = [*own_parameters, *consenting, *added]
+    parameters = [parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in parameters]
     parameters += [] if "context" in taken else [_CONTEXT]
     run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
     run.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
@@ -143,7 +167,7 @@ def require_consent(question: str, *, default: bool = False) -> None:
         if sys.stdin.isatty():
             raise
         print_note("")
-        raise CONSENT_NEEDED.error(question=question) from None
+        raise CONSENT_NEEDED.error(what="this command", risks=question, options="--yes") from None
     if not agreed:
         raise typer.Abort
 
@@ -192,6 +216,14 @@ ModuleArgument = Annotated[str, typer.Argument(metavar="MODULE", help="A module'
 NodeArgument = Annotated[str, typer.Argument(metavar="NODE", help="A node's name")]
 
 _CONTEXT = inspect.Parameter("ctx", inspect.Parameter.KEYWORD_ONLY, annotation=typer.Context)
+_CONSENTING = [
+    inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=annotation)
+    for name, default, annotation in (
+        ("dry_run", False, _DryRunOption),
+        ("yes", False, YesOption),
+        ("accept", None, _AcceptCodesOption),
+    )
+]
 _COMMON = [
     inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=annotation)
     for name, default, annotation in (

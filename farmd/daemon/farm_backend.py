@@ -7,7 +7,7 @@ import asyncio
 import os
 import socket
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -15,7 +15,7 @@ from typing import Any, cast
 from urllib.parse import quote
 
 from farmd.base.clock import boot_ns
-from farmd.base.errors import ConfigError, FarmError, Refused
+from farmd.base.errors import ConfigError, FarmError, NotFound, Refused
 from farmd.blocking.replica import BlockReplica
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.values.requests import Drain, Ready, SetWeight
@@ -27,11 +27,13 @@ from farmd.daemon.changes.spread_databases import spread_databases
 from farmd.daemon.membership.drain_owners import DrainOwners
 from farmd.daemon.membership.leave import Departure
 from farmd.daemon.network.balancing import LoadBalancing
+from farmd.daemon.policy import member_plans
 from farmd.daemon.policy.explain import explain
 from farmd.daemon.policy.health import shared_groups
 from farmd.daemon.policy.preflight import check_drain, check_leave, check_weight
 from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.policy.status import LocalFacts, farm_status
+from farmd.daemon.runtime.change_route import Prepared
 from farmd.daemon.runtime.configs import LocalConfigs
 from farmd.daemon.runtime.context import DaemonLifetime
 from farmd.daemon.runtime.engine import EngineSupervisor
@@ -40,7 +42,7 @@ from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.filter.control import Filter, Probe
 from farmd.filter.meter import TrafficMeter
 from farmd.filter.reasons import verdict_of
-from farmd.findings.catalogue.api import NO_SUCH_FARM_MEMBER, NO_SUCH_GROUP, PEER_TOO_OLD
+from farmd.findings.catalogue.api import NO_SUCH_FARM_MEMBER, NO_SUCH_GROUP, NO_SUCH_PATH, PEER_TOO_OLD
 from farmd.findings.catalogue.footprint import DRAIN_WOULD_LOSE_DATA
 from farmd.findings.catalogue.member_commands import (
     ALONE_ONLY_LOCALLY,
@@ -63,6 +65,7 @@ from farmd.model.answers import (
     PredictionData,
     TrafficData,
 )
+from farmd.model.changes import plan_path
 from farmd.model.cluster.nodes import SILENT, MemberChange, MemberState, NodeId, Role
 from farmd.model.cluster.unavailability import Unavailability
 from farmd.model.explanation import Explanation
@@ -171,8 +174,8 @@ class DaemonBackend(ServerBackend):
             if total.bytes_in or total.connections
         ]
 
-    async def drain(self, member: str, force: bool, reason: str | None, owner: str = "") -> Operation:
-        """Give the node `member` no new clients, and log the request with the user's `reason`.
+    async def drain(self, member: str, force: bool, reason: str | None, owner: str = "") -> Prepared:
+        """Plan to give the node `member` no new clients. The run logs the request with the user's `reason`.
 
         Without `force`, raise Refused if nobody would serve its clients, or data would be lost. The result's `accepted`
         is False while the command still waits for a view. An operation names itself as the drain's `owner`.
@@ -186,21 +189,36 @@ class DaemonBackend(ServerBackend):
         snapshot, check = Snapshot(self._config, report, undone, movable), partial(check_drain, target=target)
         is_drained = report.view is not None and target.id in report.view.drained_by_command
         record_owner = partial(self._drain_owners.record, member, owner, is_drained=is_drained, present=_heard(report))
+        plan = member_plans.drain_plan(self._config, report, target, force=force)
+
+        async def run_there(refusal: Refused) -> Operation:
+            if owner:
+                await record_owner()
+            with _as_refusal(refusal):
+                return await self._forward_drain(target, reason, owner)
+
         try:
             if not force:
                 check(snapshot)
-        except Refused:
-            if target.id != self._config.me.id:
-                if owner:
-                    await record_owner()
-                try:  # Only the node itself knows which of its modules can move.
-                    return await self._forward_drain(target, reason, owner)
-                except FarmError as error:
-                    if DRAIN_WOULD_LOSE_DATA.matches(error):
-                        raise
-            raise
-        await record_owner()
-        why = f": {reason}" if reason else ""
+        except Refused as refusal:
+            if target.id == self._config.me.id:
+                raise
+            # Only the node itself knows which of its modules can move.
+            with _as_refusal(refusal):
+                await self._check_drain_there(target)
+            return Prepared(plan, partial(run_there, refusal))
+
+        async def run() -> Operation:
+            await record_owner()
+            operation = await self._drain(target, reason, report)
+            if not force and report.view is not None and target.id not in report.view.drained:
+                await self._recheck_or_undo(check, snapshot, [Ready(target.id)])
+            return operation
+
+        return Prepared(plan, run)
+
+    async def _drain(self, target: Member, reason: str | None, report: EngineReport) -> Operation:
+        member, why = target.name, f": {reason}" if reason else ""
         self._events.append(
             "drain.requested", f"drain of {member} requested{why}", {"member": member, "reason": reason}
         )
@@ -211,10 +229,14 @@ class DaemonBackend(ServerBackend):
                 text += f". If another node can take module {group.name} over, the move ends the module's connections"
         if report.view is not None and target.id in report.view.departures.waiting:
             text += f". Warning: it still leaves soon, and cuts its connections. `farmctl undrain {member}` stops that"
-        operation = await self._submit_command(text, Drain(target.id))
-        if not force and report.view is not None and target.id not in report.view.drained:
-            await self._recheck_or_undo(check, snapshot, [Ready(target.id)])
-        return operation
+        return await self._submit_command(text, Drain(target.id))
+
+    async def _check_drain_there(self, target: Member) -> None:
+        try:
+            await self._nodes.call(target.name, "POST", plan_path(_member_path(target, "drain")), {})
+        except NotFound as error:
+            if not NO_SUCH_PATH.matches(error):  # Release 7227c079 makes no plans, and refuses the run.
+                raise
 
     async def _forward_drain(self, target: Member, reason: str | None, owner: str) -> Operation:
         """Ask the node `target` to drain itself for `reason`, and return its answer. `owner` is as for `drain`."""
@@ -243,13 +265,21 @@ class DaemonBackend(ServerBackend):
             raise NOT_AGREED.error(command=f"undrain of {member}")
         return operation
 
-    async def ready(self, member: str, *, alone: bool = False) -> Operation:
-        """End the drain of `member`, and call it back if it has left. With `alone`, let it serve without a quorum."""
+    async def ready(self, member: str, *, alone: bool = False) -> Prepared:
+        """Plan to end the drain of `member`, and to call it back if it has left; with `alone`, without a quorum."""
         if alone:
-            return await self._go_on_alone(self._serving_member(member))
+            if self._serving_member(member) != self._config.me:
+                raise ALONE_ONLY_LOCALLY.error(node=member)
+            await self._engine.refuse_with_quorum()
+            return Prepared(member_plans.alone_plan(await self.own_status(), member), self._go_on_alone)
         target, peers = self._config.member(member), (await self._engine.report()).peers
         if target is None or not any(peer.id == target.id and peer.state is MemberState.LEFT for peer in peers):
-            return await self._end_drain(self._serving_member(member))
+            end_drain = partial(self._end_drain, self._serving_member(member))
+            return Prepared(member_plans.undrain_plan(member, has_left=False), end_drain)
+        return Prepared(member_plans.undrain_plan(member, has_left=True), partial(self._call_back, target))
+
+    async def _call_back(self, target: Member) -> Operation:
+        member = target.name
         if target.role is Role.NODE:
             await self._end_drain(target)  # It may have been drained, too.
         try:
@@ -264,8 +294,7 @@ class DaemonBackend(ServerBackend):
 
         Return that node's answer. Raises FarmError.
         """
-        path = f"/v1/members/{quote(target.name, safe='')}/{command}"
-        return cast(Operation, (await self._nodes.call(target.name, "POST", path, body)).data)
+        return cast(Operation, (await self._nodes.call(target.name, "POST", _member_path(target, command), body)).data)
 
     async def _end_drain(self, target: Member) -> Operation:
         """End the drain of the node `target`, and call off its departure if it is this node."""
@@ -320,17 +349,14 @@ class DaemonBackend(ServerBackend):
             self._events.append("order.undone", undone.text, undone.as_event())
             raise undone.as_error() from None
 
-    async def _go_on_alone(self, target: Member) -> Operation:
-        """Make this node serve without the voters that are lost. Refused if `target` is another node."""
-        if target.id != self._config.me.id:
-            raise ALONE_ONLY_LOCALLY.error(node=target.name)
+    async def _go_on_alone(self) -> Operation:
         await self._engine.go_on_alone()
         text = f"{self.name} goes on without the voters that are lost"
         self._events.append("alone.requested", text, {"member": self.name})
         return Operation(accepted=True, text=f"{text}: it serves in a few seconds")
 
-    async def set_weight(self, member: str, weight: int, group: str | None) -> Operation:
-        """Set the weight of the node `member` in `group`, or for None in every group whose clients the nodes share.
+    async def set_weight(self, member: str, weight: int, group: str | None) -> Prepared:
+        """Plan the weight of the node `member` in `group`, or for None in every group whose clients the nodes share.
 
         Raises Refused if nobody would serve a group afterwards. The result's `accepted` is False while the command
         still waits for a view.
@@ -340,7 +366,19 @@ class DaemonBackend(ServerBackend):
         snapshot = Snapshot(self._config, await self._engine.report(), undone)
         check = partial(check_weight, target=target, weight=weight, groups=groups)
         check(snapshot)
-        where = f" in group {group}" if group else ""
+
+        async def run() -> Operation:
+            operation = await self._set_weight(target, weight, group, groups)
+            if weight == 0 and (view := snapshot.report.view) is not None:
+                undo = [SetWeight(target.id, view.weights[index][target.id], index) for index in groups]
+                await self._recheck_or_undo(check, snapshot, undo)
+            return operation
+
+        names = [self._config.groups[index].name for index in groups]
+        return Prepared(member_plans.weight_plan(member, weight, names), run)
+
+    async def _set_weight(self, target: Member, weight: int, group: str | None, groups: Sequence[int]) -> Operation:
+        member, where = target.name, f" in group {group}" if group else ""
         text = f"weight {weight} for {member}{where}"
         self._events.append(
             "weight.requested", f"{text} requested", {"member": member, "weight": weight, "group": group}
@@ -352,9 +390,6 @@ class DaemonBackend(ServerBackend):
         operations = await asyncio.gather(
             *(self._submit_command(result_text, SetWeight(target.id, weight, index)) for index in group_indexes)
         )
-        if weight == 0 and (view := snapshot.report.view) is not None:
-            undo = [SetWeight(target.id, view.weights[index][target.id], index) for index in groups]
-            await self._recheck_or_undo(check, snapshot, undo)
         return min(operations, key=lambda operation: operation["accepted"])
 
     def _groups_for_weight(self, group: str | None) -> list[int]:
@@ -424,15 +459,19 @@ class DaemonBackend(ServerBackend):
                 frame = mac_of(filter_.attachments[0].interface, ioctl_socket) + frame[6:]
         return filter_.probe(frame)
 
-    async def leave(self, force: bool, within_s: int) -> Operation:
-        """Begin to drain this node, and to leave the cluster when its last connection ends or after `within_s` seconds.
+    async def leave(self, force: bool, within_s: int) -> Prepared:
+        """Plan to drain this node, and to leave the cluster when its last connection ends or after `within_s` seconds.
 
-        Without `force`, raise Refused if the cluster needs this node. Returns once it is known whether the node is
-        drained, not when it has left.
+        Without `force`, raise Refused if the cluster needs this node. The run returns once it is known whether the node
+        is drained, not when it has left.
         """
         if not force:
             undone, unreachable = await self.departure.undone(), await self.departure.unreachable()
             check_leave(Snapshot(self._config, await self._engine.report(), undone, self._movable()), unreachable)
+        plan = member_plans.leave_plan(self.name, within_s, force=force)
+        return Prepared(plan, partial(self._leave, force, within_s))
+
+    async def _leave(self, force: bool, within_s: int) -> Operation:
         self.departure.begin(within_s, force=force)
         when = f"when its last connection ends, in {within_s} s at the latest" if within_s else "at once"
         self._events.append("leave.requested", f"{self.name} leaves the cluster {when}", {"within_seconds": within_s})
@@ -485,6 +524,21 @@ class DaemonBackend(ServerBackend):
                 return group.index
         names = ", ".join(group.name for group in self._config.groups)
         raise NO_SUCH_GROUP.error(name=name, names=names)
+
+
+def _member_path(member: Member, command: str) -> str:
+    return f"/v1/members/{quote(member.name, safe='')}/{command}"
+
+
+@contextmanager
+def _as_refusal(refusal: Refused) -> Iterator[None]:
+    """Raise this node's `refusal` of a drain in place of the drained node's error, unless that tells of lost data."""
+    try:
+        yield
+    except FarmError as error:
+        if DRAIN_WOULD_LOSE_DATA.matches(error):
+            raise
+        raise refusal from None
 
 
 def _heard(report: EngineReport) -> set[NodeId]:

@@ -3,14 +3,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
+from farmd.operations import clock
+
 if TYPE_CHECKING:
     from farmd.client import Client
+    from farmd.model.plans import ChangePlan, Consent, Consenter
 
 DEFAULT_TIMEOUT_S = 5.0
+_FRESH_S = 0.2
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,12 +26,28 @@ class Clients:
     node: str | None = None
     """The node that is to answer, if not the farmd behind `socket`."""
     timeout_s: float = DEFAULT_TIMEOUT_S
+    consenter: Consenter | None = None
+    """Answers the plans of changes. Without one, a change that needs consent is refused."""
 
     def client(self) -> Client:
         """Return an API client for this socket, node and timeout."""
         from farmd.client import Client
 
-        return Client(self.socket, self.timeout_s, self.node)
+        return Client(self.socket, self.timeout_s, self.node, consenter=self.consenter)
+
+    def agree(self, make_plan: Callable[[], ChangePlan]) -> Consent:
+        """Get consent for a change that runs in this process, and return it. Call this before the first step.
+
+        `make_plan` makes all checks. It is called again if a person was asked, who may have taken long. Raises
+        Refused without enough consent, and does not return in a dry run.
+        """
+        from farmd.findings.consent import require_consent
+        from farmd.model.plans import Consent
+
+        plan, began_s = make_plan(), clock.now_s()
+        consent = Consent() if self.consenter is None else self.consenter.consent_to(plan)
+        require_consent(make_plan() if clock.now_s() - began_s > _FRESH_S else plan, consent)
+        return consent
 
     def on(self, node: str | None) -> Self:
         """Return a copy whose clients address `node`; None is the local node."""

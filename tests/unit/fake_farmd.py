@@ -10,6 +10,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import IO, Any
 
@@ -19,6 +20,8 @@ from farmd.daemon.api import unix_socket
 from farmd.daemon.api.backend import ServerBackend
 from farmd.daemon.api.server import build
 from farmd.daemon.mirrors.manager import Mirrors
+from farmd.daemon.policy import member_plans
+from farmd.daemon.runtime.change_route import Prepared
 from farmd.daemon.runtime.events import EventLog
 from farmd.host.launch import PlainProcesses
 from farmd.model.answers import (
@@ -39,6 +42,7 @@ from farmd.model.answers import (
 from farmd.model.cluster.nodes import SILENT, MemberChange
 from farmd.model.explanation import Explanation, PlanesData, ProofData
 from farmd.model.network.question import PacketKind, Question
+from farmd.model.plans import ChangePlan, PlanStep
 
 ROOT = Path(__file__).parents[2]
 
@@ -92,6 +96,10 @@ def _tell_nobody(kind: str, text: str, data: Mapping[str, Any] | None = None) ->
     """An event of a part that no test looks at."""
 
 
+def _prepared(what, run, *arguments) -> Prepared:
+    return Prepared(ChangePlan(what, (PlanStep("fake", what),)), partial(run, *arguments))
+
+
 class FakeFarmd(ServerBackend):
     """What it answers and what it was asked lies open."""
 
@@ -132,7 +140,10 @@ class FakeFarmd(ServerBackend):
     async def events(self, after: int, limit: int, wait_s: float) -> EventList:
         return EventList(events=await self.log.wait(after, limit, wait_s))
 
-    async def drain(self, member: str, force: bool, reason: str | None, owner: str = "") -> Operation:
+    async def drain(self, member: str, force: bool, reason: str | None, owner: str = "") -> Prepared:
+        return _prepared(f"Drain {member}", self._drain, member, force, reason)
+
+    async def _drain(self, member: str, force: bool, reason: str | None) -> Operation:
         self.asked.append(("drain", member, force, reason))
         target = self._member(member)
         if member == "node1" and not force:
@@ -141,12 +152,19 @@ class FakeFarmd(ServerBackend):
             target["state"] = "draining"
         return Operation(accepted=True, text=f"{member} takes no new clients")
 
-    async def ready(self, member: str, *, alone: bool = False) -> Operation:
+    async def ready(self, member: str, *, alone: bool = False) -> Prepared:
+        plan = member_plans.alone_plan(self.current, member) if alone else ChangePlan(f"Undrain {member}", ())
+        return Prepared(plan, partial(self._ready, member, alone))
+
+    async def _ready(self, member: str, alone: bool) -> Operation:
         self.asked.append(("ready", member, *["alone"] * alone))
         self._member(member)["state"] = "up"
         return Operation(accepted=True, text=f"{member} takes its share again")
 
-    async def set_weight(self, member: str, weight: int, group: str | None) -> Operation:
+    async def set_weight(self, member: str, weight: int, group: str | None) -> Prepared:
+        return _prepared(f"Give {member} the weight {weight}", self._set_weight, member, weight, group)
+
+    async def _set_weight(self, member: str, weight: int, group: str | None) -> Operation:
         self.asked.append(("weight", member, weight, group))
         self._member(member)
         return Operation(accepted=True, text=f"{member} has the weight {weight}")
@@ -186,14 +204,20 @@ class FakeFarmd(ServerBackend):
             proof=ProofData(node="node1", verdict="drop", reason="not-owner", sent_to=None, agrees=self.agrees),
         )
 
-    async def reload(self) -> Operation:
+    async def reload(self) -> Prepared:
+        return _prepared("Reload", self._reload)
+
+    async def _reload(self) -> Operation:
         self.asked.append(("reload",))
         return Operation(accepted=True, text="farm.toml is valid and put in force")
 
     async def reloaded(self) -> Operation:
         return Operation(accepted=True, text="farmd runs")
 
-    async def leave(self, force: bool, within_s: int) -> Operation:
+    async def leave(self, force: bool, within_s: int) -> Prepared:
+        return _prepared("Leave", self._leave, force, within_s)
+
+    async def _leave(self, force: bool, within_s: int) -> Operation:
         self.asked.append(("leave", force, within_s))
         return Operation(accepted=True, text="node1 hands its buckets over and stops")
 

@@ -4,17 +4,15 @@
 from __future__ import annotations
 
 import math
-import sys
 from typing import Annotated
 
 import typer
 
-from farmd.cli.options import YesOption, require_consent
 from farmd.cli.session import Session, verb
 from farmd.model.cluster.nodes import LEAVE_WITHIN_S
 from farmd.operations import change
 from farmd.operations.drain import drain_node, leave_farm, leave_for_shutdown
-from farmd.operations.undrain import undrain_node, warn_of_old_replicas
+from farmd.operations.undrain import undrain_node
 
 OptionalNode = Annotated[str | None, typer.Argument(metavar="[NODE]", help="[default: this node]")]
 
@@ -60,7 +58,6 @@ def undrain(
     session: Session,
     name: OptionalNode = None,
     alone: Annotated[bool, typer.Option("--alone", help="Serve without quorum; the lost nodes must be off")] = False,
-    yes: YesOption = False,
 ) -> None:
     """Give NODE new clients again, after `drain` or `leave`.
 
@@ -71,13 +68,10 @@ def undrain(
     With --alone NODE serves without quorum, until the quorum is back. Use --alone only when the other
     nodes are switched off. If they run and only cannot be reached, clients get answers from both sides, and both
     sides write to their databases. A database goes on with the replica on NODE. That may lack what was written while
-    NODE was away. So the command warns of each mirror module whose replica on NODE is not the primary now. At a
-    terminal it then asks whether to go on. If NODE serves nobody when you run it, its open connections are reset.
+    NODE was away. So with a database the command needs `--accept second-primary`.
+    If NODE serves nobody when you run it, its open connections are reset.
     """
-    node = _node_or_local(session, name)
-    if alone and session.follow(warn_of_old_replicas(session.client(), node)) and not yes and sys.stdin.isatty():
-        require_consent(f"Have {node} serve alone all the same?")
-    session.follow(undrain_node(session, node, alone=alone))
+    session.follow(undrain_node(session, _node_or_local(session, name), alone=alone))
 
 
 def _node_or_local(session: Session, name: str | None) -> str:

@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from typing import cast
 
 from farmd.base.errors import FarmError
+from farmd.daemon.runtime.change_route import Prepared
 from farmd.daemon.runtime.context import DaemonLifetime
 from farmd.daemon.runtime.controller import ControllerStatus
 from farmd.diagnosis import diagnose
@@ -18,6 +19,7 @@ from farmd.model.answers import Counters, EventList, FarmStatus, LeaseData, Oper
 from farmd.model.cluster.nodes import MemberChange
 from farmd.model.explanation import Explanation
 from farmd.model.network.question import Question
+from farmd.model.plans import ChangePlan, PlanStep
 from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.folder import saved_edit_advice
 
@@ -47,12 +49,16 @@ class ServerBackend:
         """
         return EventList(events=await self._events.wait(after, limit, wait_s))
 
-    async def reload(self) -> Operation:
-        """Validate the present farm.toml and put it in force. Raises ConfigError if it is not valid.
+    async def reload(self) -> Prepared:
+        """Plan to validate the present farm.toml, and to put it in force."""
+        steps = (
+            PlanStep("check", "Check the files in place. One with an error changes nothing", self.name),
+            PlanStep("reload", "Put them in force. farmd may restart, and clients are served meanwhile", self.name),
+        )
+        return Prepared(ChangePlan(f"Reload the settings of {self.name}", steps), self._reload)
 
-        The result's `accepted` is False if farmd had earlier moved somebody's edit to another file, so that the edit
-        was not reloaded.
-        """
+    async def _reload(self) -> Operation:
+        """`accepted` is False if farmd had earlier moved somebody's edit to another file, so it was not reloaded."""
         warning_text = await self._daemon.reload_edit()
         lost = [
             f"the last edit of {saved_edit.stem} was NOT reloaded: farmd had put it aside as {saved_edit}, and "
@@ -103,7 +109,7 @@ class ServerBackend:
         """Return an empty list of counters, because a server outside a cluster has no filter."""
         return Counters(counters=[])
 
-    async def drain(self, member: str, force: bool, reason: str | None, owner: str = "") -> Operation:
+    async def drain(self, member: str, force: bool, reason: str | None, owner: str = "") -> Prepared:
         """Refuse to drain a node, because this server is in no cluster."""
         raise self.no_cluster_error()
 
@@ -111,8 +117,8 @@ class ServerBackend:
         """Refuse to end an operation's drain, because this server is in no cluster."""
         raise self.no_cluster_error()
 
-    async def ready(self, member: str, *, alone: bool = False) -> Operation:
-        """Make this node, named `member`, rejoin the cluster that it has left, after reloading its configuration.
+    async def ready(self, member: str, *, alone: bool = False) -> Prepared:
+        """Plan that this node, named `member`, rejoins the cluster that it has left, after reloading its configuration.
 
         Raise Refused if it has left no cluster, if `member` is another node, or with `alone`.
         """
@@ -120,15 +126,19 @@ class ServerBackend:
             raise self.no_cluster_error()
         if self._is_removed():
             raise REMOVED_NODE_STAYS_OUT.error(me=member)
+        step = PlanStep("rejoin", f"{member} reads its settings, and joins the cluster again", member)
+        return Prepared(ChangePlan(f"Undrain {member}", (step,)), self._rejoin)
+
+    async def _rejoin(self) -> Operation:
         await self._daemon.reload_edit()
         self._daemon.joins_again = True
-        return Operation(accepted=True, text=f"{member} joins the cluster again")
+        return Operation(accepted=True, text=f"{self.name} joins the cluster again")
 
     def _is_removed(self) -> bool:
         left = self._daemon.left
         return left is not None and RevisionArchive(left.state_dir).is_removed(left.path)
 
-    async def set_weight(self, member: str, weight: int, group: str | None) -> Operation:
+    async def set_weight(self, member: str, weight: int, group: str | None) -> Prepared:
         """Refuse to set a node's weight, because this server is in no cluster."""
         raise self.no_cluster_error()
 
@@ -140,7 +150,7 @@ class ServerBackend:
         """Refuse to explain which node gets a client, because this server is in no cluster."""
         raise self.no_cluster_error()
 
-    async def leave(self, force: bool, within_s: int) -> Operation:
+    async def leave(self, force: bool, within_s: int) -> Prepared:
         """Refuse to leave the cluster, because this server is in none."""
         raise self.no_cluster_error()
 

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import builtins
+import copy
 import json
 import re
 import types
@@ -14,13 +15,21 @@ from typing import Any, NotRequired, get_args, get_origin, get_type_hints, is_ty
 
 from farmd import __version__
 from farmd.config.toml_text import tables
-from farmd.daemon.runtime.routes import ApiRoute, fields_of
+from farmd.daemon.runtime.change_route import ChangeRoute
+from farmd.daemon.runtime.routes import ApiRoute, NoBody, fields_of
 from farmd.findings.catalogue import kinds_by_code
 from farmd.model import answers, explanation, refusals, rolling, storydata
 
 _ERROR = "Error"
 _PLAIN = {str: "string", int: "integer", float: "number", bool: "boolean", type(None): "null"}
 _PARAMETER = re.compile(r"\{(\w+)(?::\w+)?\}")
+
+_CONSENT = {
+    "yes": {"type": "boolean", "default": False},
+    "accept": {"type": ["string", "array"], "items": {"type": "string"}},
+    "plan": {"type": "string", "default": ""},
+}
+"""The fields that the body of every change may have."""
 
 
 def public_routes() -> dict[str, Any]:
@@ -103,7 +112,11 @@ def _operation(route: ApiRoute) -> dict[str, Any]:
         "parameters": [{"name": name, "in": "path", "required": True, "schema": {"type": "string"}} for name in names],
         "responses": {"200": _response_object(route.kind), "default": _response_object(_ERROR)},
     }
-    if route.method != "GET":
+    if isinstance(route, ChangeRoute):
+        schema = _request_schema(route.body or NoBody)
+        schema["properties"] |= copy.deepcopy(_CONSENT)
+        operation["requestBody"] = {"content": {"application/json": {"schema": schema}}}
+    elif route.method != "GET":
         operation["requestBody"] = {"content": {"application/json": {"schema": _request_schema(route.body)}}}
     return operation
 

@@ -14,7 +14,7 @@ import pwd
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import asdict
-from functools import cache
+from functools import cache, partial
 from ipaddress import ip_address
 from typing import Any
 
@@ -32,6 +32,7 @@ from farmd.base.errors import ConfigError, FarmError
 from farmd.base.privacy import CLOSE, OPEN, hide_private, with_private_causes
 from farmd.daemon.api.backend import ServerBackend
 from farmd.daemon.api.openapi import describe
+from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.controller import EmitEvent
 from farmd.daemon.runtime.events import command_context
 from farmd.daemon.runtime.routes import ApiRoute, NoBody, Query
@@ -55,11 +56,12 @@ from farmd.findings.catalogue.api import (
     WITHIN_OUT_OF_RANGE,
     WRONG_METHOD,
 )
-from farmd.model.answers import EventList, Operation, PredictionData
+from farmd.model.answers import EventList, PredictionData
 from farmd.model.cluster.nodes import LEAVE_WITHIN_S, MAX_WEIGHT, MemberChange
 from farmd.model.explanation import Explanation
 from farmd.model.network.question import PacketKind, Question
 from farmd.model.network.rules import Protocol
+from farmd.model.plans import ChangePlan, PlanStep
 from farmd.model.runtime.callers import ANONYMOUS, AccessRole, Caller
 
 MAX_WAIT_S = 60.0
@@ -121,16 +123,17 @@ def build(
         ApiRoute("/v1/counters", "Counters", lambda: backend.counters()),
         ApiRoute("/v1/events", "EventList", api.events),
         ApiRoute("/v1/explain", "Explanation", api.explain),
-        ApiRoute("/v1/members/{member}/drain", "Operation", api.drain, "POST", control),
-        ApiRoute("/v1/members/{member}/undrain", "Operation", api.ready, "POST", control),
-        ApiRoute("/v1/members/{member}/ready", "Operation", api.ready, "POST", control),
-        ApiRoute("/v1/members/{member}/weight", "Operation", api.set_weight, "POST", control),
+        ChangeRoute("/v1/members/{member}/drain", "Operation", api.drain, least=control),
+        ChangeRoute("/v1/members/{member}/undrain", "Operation", api.ready, least=control),
+        ChangeRoute("/v1/members/{member}/ready", "Operation", api.ready, least=control),
+        ChangeRoute("/v1/members/{member}/weight", "Operation", api.set_weight, least=control),
         ApiRoute("/v1/members/{member}/prediction", "Prediction", api.predict),
-        ApiRoute("/v1/reload", "Operation", api.reload, "POST"),
+        ChangeRoute("/v1/reload", "Operation", api.reload),
         ApiRoute("/v1/reload", "Operation", lambda: backend.reloaded()),
-        ApiRoute("/v1/leave", "Operation", api.leave, "POST"),
+        ChangeRoute("/v1/leave", "Operation", api.leave),
         *more,
     ]
+    paths += [route.plan_route for route in paths if isinstance(route, ChangeRoute)]
 
     @cache  # Cached, because callers without a pass may ask for it as often as they like.
     def description() -> bytes:
@@ -252,29 +255,32 @@ class _Api:
         weight = query.number("weight", int, 0, low=0, high=MAX_WEIGHT)
         return await self._backend.predict(member, MemberChange(str(after)), weight)
 
-    async def drain(self, member: str, *, force: bool = False, reason: str | None = None, owner: str = "") -> Operation:
+    async def drain(self, member: str, *, force: bool = False, reason: str | None = None, owner: str = "") -> Prepared:
         """Stop giving a node new clients; with `force`, even if no other node would serve."""
         return await self._backend.drain(member, force, reason, owner)
 
-    async def ready(self, request: Request, member: str, *, alone: bool = False, owner: str = "") -> Operation:
+    async def ready(self, request: Request, member: str, *, alone: bool = False, owner: str = "") -> Prepared:
         """Give a drained node clients again. With `alone`, which needs an admin, let it serve without a quorum."""
         if alone and not request.state.caller.role.may(AccessRole.ADMIN):
             raise ALONE_NEEDS_ADMIN.error(role=AccessRole.ADMIN)
         if owner and not alone:
-            return await self._backend.end_own_drain(member, owner)
+            step = PlanStep("undrain", f"End the drain of {member}, unless somebody else has drained it", member)
+            return Prepared(
+                ChangePlan(f"Undrain {member}", (step,)), partial(self._backend.end_own_drain, member, owner)
+            )
         return await self._backend.ready(member, alone=alone)
 
-    async def set_weight(self, member: str, *, weight: int, group: str | None = None) -> Operation:
+    async def set_weight(self, member: str, *, weight: int, group: str | None = None) -> Prepared:
         """Set a node's weight in `group`, or in all shared groups if none is given."""
         if not 0 <= weight <= MAX_WEIGHT:
             raise WEIGHT_OUT_OF_RANGE.error(weight=weight, most=MAX_WEIGHT)
         return await self._backend.set_weight(member, weight, group)
 
-    async def reload(self, body: NoBody) -> Operation:
+    async def reload(self, body: NoBody) -> Prepared:
         """Put this node's present configuration files in force."""
         return await self._backend.reload()
 
-    async def leave(self, *, force: bool = False, within_seconds: int = LEAVE_WITHIN_S) -> Operation:
+    async def leave(self, *, force: bool = False, within_seconds: int = LEAVE_WITHIN_S) -> Prepared:
         """Make this node leave the cluster; with `force`, even if the cluster needs it."""
         if within_seconds < 0:
             raise WITHIN_OUT_OF_RANGE.error(within_s=within_seconds)

@@ -236,6 +236,18 @@ class EngineSupervisor(EngineClient):
         self._not_kept = ""
         await self.call(calls.ConfirmWritten(text))
 
+    async def refuse_with_quorum(self) -> None:
+        """Raise Refused if this node serves with a majority of the voters, so that it need not go on alone."""
+        self._refuse_with_quorum(await self.report(), await asyncio.to_thread(self._stored_voter_set))
+
+    def _refuse_with_quorum(self, report: EngineReport, voter_set: VoterSet) -> None:
+        if report.has_lease and voter_set.quorum({self._config.me.id, *report.heard}):
+            raise QUORUM_IS_THERE.error(me=self._config.me.name)
+
+    def _stored_voter_set(self) -> VoterSet:
+        stored = self._configs.store.voter_set()
+        return VoterSet(NO_BALLOT, (self._config.voters,)) if stored is None else read_voter_set(stored)
+
     async def go_on_alone(self) -> None:
         """Make this node the only voter, for the case that the other voters are lost for good.
 
@@ -247,10 +259,8 @@ class EngineSupervisor(EngineClient):
         report, me = await self._fetch_report(link), self._config.me
         serves = report.has_lease
         async with self._disk:
-            stored = self._configs.store.voter_set()
-            voter_set = VoterSet(NO_BALLOT, (self._config.voters,)) if stored is None else read_voter_set(stored)
-            if serves and voter_set.quorum({me.id, *report.heard}):
-                raise QUORUM_IS_THERE.error(me=me.name)
+            voter_set = self._stored_voter_set()
+            self._refuse_with_quorum(report, voter_set)
             latest = voter_set.since if report.view is None else max(voter_set.since, report.view.ballot)
             with writing(self._config.state_dir, "Make room on its disk"):
                 try:

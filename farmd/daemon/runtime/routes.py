@@ -104,9 +104,18 @@ async def read_body(request: Request, shape: type[_T], only: Collection[str] | N
 
     With `only`, all other fields are refused.
     """
+    return body_from(await read_fields(request, shape), shape, only)
+
+
+async def read_fields(request: Request, shape: type) -> dict[str, Any]:
+    """Return the JSON object in the body of `request`, within the size limit of `shape`. Raises BadRequest."""
+    return await read_object(request, getattr(shape, "MOST_BYTES", MAX_BODY_BYTES))
+
+
+def body_from(given: Mapping[str, Any], shape: type[_T], only: Collection[str] | None = None) -> _T:
+    """Convert the fields `given` to the dataclass `shape`, as `read_body` does."""
     declared = [field for field in fields_of(shape) if only is None or field.key in only]
     known = {field.key for field in declared}
-    given = await read_object(request, getattr(shape, "MOST_BYTES", MAX_BODY_BYTES))
     for name in given:
         if name not in known:
             raise NO_SUCH_FIELD.error(name=name, known=_valid_names_text("fields", known))
@@ -173,12 +182,16 @@ class ApiRoute:
     async def call(self, request: Request) -> Mapping[str, Any] | Response:
         """Check the body of `request`, call the route's handler with its declared arguments, and return the result."""
         body: Any = None if self.body is None else await read_body(request, self.body)
-        named = {**request.path_params, "body": body}
+        return await self.answer(**self.arguments(request, body))
+
+    def arguments(self, request: Request, body: object, **more: object) -> dict[str, Any]:
+        """Return the arguments that the handler declares. `more` are further ones that it may ask for by name."""
+        named = {**request.path_params, "body": body, **more}
         arguments = {}
         for name, parameter in signature(self.answer).parameters.items():
             is_field = parameter.kind is Parameter.KEYWORD_ONLY
             arguments[name] = getattr(body, name) if is_field else named.get(name, request)
-        return await self.answer(**arguments)
+        return arguments
 
     @property
     def role(self) -> AccessRole:

@@ -16,13 +16,6 @@ FILE_NEEDS_ROOT = KEYS_NEED_ROOT.variant(about="{path}", text="you may not write
 INSTALLATION_NEEDS_ROOT = KEYS_NEED_ROOT.variant(
     about="farmd's installation", text="only root may change it", remedy="Run it again with sudo"
 )
-CONSENT_NEEDED = refusal(
-    "consent-needed",
-    "this command",
-    'it needs your consent, but there is no terminal to ask on: "{question}"',
-    "Run it again with --yes to agree",
-    raises=BadRequest,
-)
 COMMAND_IS_LOCAL = refusal(
     "command-is-local",
     "--node",

@@ -3,9 +3,13 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from farmd.base.errors import Refused
 from farmd.client import Client
+from farmd.diagnosis.alone import SECOND_PRIMARY
 from farmd.model.answers import ModuleData
+from farmd.model.plans import Consent
 from farmd.operations.clients import Clients
 from farmd.operations.progress import Steps, slow_call, wait
 from farmd.operations.recover.plan import RecoveryAction, RecoveryVerb
@@ -18,7 +22,8 @@ _STOP_S = 300.0
 
 def give_command(cluster: Clients, action: RecoveryAction) -> Steps[None]:
     """Carry out the recovery `action` on the node that `cluster` addresses. Raises FarmError."""
-    client = cluster.patient(_COMMAND_S).client()
+    # The consent to the recovery has covered the risks of its commands.
+    client = replace(cluster, consenter=Consent(True, (SECOND_PRIMARY,))).patient(_COMMAND_S).client()
     name = action.module
     match action.verb:
         case RecoveryVerb.ALONE:

@@ -7,8 +7,8 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 
 from farmd.base.phrases import listed
+from farmd.findings.catalogue.consent import CONSENT_NEEDED
 from farmd.findings.catalogue.recovery import LOSS_NOT_ACCEPTED, OFF_NOT_CONFIRMED
-from farmd.findings.catalogue.usage import CONSENT_NEEDED
 from farmd.operations.recover.plan import DataLoss, RecoveryAction, RecoveryPlan
 
 _LAST_QUESTION = "Carry the plan out?"
@@ -55,6 +55,6 @@ class RecoveryConsent:
         elif modules:
             raise LOSS_NOT_ACCEPTED.error(modules=modules, options=options)
         elif not self.yes:
-            raise CONSENT_NEEDED.error(question=_LAST_QUESTION)
+            raise CONSENT_NEEDED.error(what="recover", risks=_LAST_QUESTION, options="--yes")
         self.off.update(nodes)
         self._agreed.update(plan.actions, plan.losses)

@@ -29,8 +29,9 @@ from farmd.cli.options import require_consent
 from farmd.cli.report.explain import parse_endpoint, parse_service
 from farmd.client import Answer, Client, read_answer
 from farmd.findings.catalogue.client import FARMD_TIMED_OUT, NO_SOCKET
+from farmd.findings.catalogue.consent import CONSENT_NEEDED
 from farmd.findings.catalogue.tools import FILE_EXISTS, FILTER_DISAGREES, NEW_FILE_UNWRITABLE
-from farmd.findings.catalogue.usage import COMMAND_IS_LOCAL, CONSENT_NEEDED
+from farmd.findings.catalogue.usage import COMMAND_IS_LOCAL
 from tests.raising import raises_kind
 from tests.unit.alone import write_farm
 from tests.unit.cli.failing import fails

@@ -12,10 +12,10 @@ from farmd.cli.session import Session
 from farmd.diagnosis import diagnose
 from farmd.findings.catalogue import recovery
 from farmd.findings.catalogue.agent import DISK_HANGS
+from farmd.findings.catalogue.consent import CONSENT_NEEDED
 from farmd.findings.catalogue.members import FARM_NOT_STARTED, NO_LEASE_VOTERS_AWAY, NODE_FAILED
 from farmd.findings.catalogue.mirrors import NO_PRIMARY, VOTER_IS_NEW
 from farmd.findings.catalogue.modules import MODULE_WAITS
-from farmd.findings.catalogue.usage import CONSENT_NEEDED
 from farmd.operations.clients import Clients
 from farmd.operations.progress import run
 from farmd.operations.recover import steps
