@@ -46,7 +46,6 @@ if TYPE_CHECKING:
         CatalogueData,
         ClusterVerdict,
         Counters,
-        DeploymentData,
         EventList,
         FarmStatus,
         ModuleData,
@@ -454,31 +453,15 @@ class Client:
         """Store the `record` of an operation. Only the operation's own process calls this."""
         return self._call("POST", f"/v1/operations/{record['ident']}/save", "OperationProgress", {"record": record})
 
-    def begin_deployment(self, **wanted: Any) -> Answer[DeploymentData]:
-        """Begin a deployment that goes on without the caller. It takes the fields of `model.rolling.ReleaseOrder`."""
-        return self._call("POST", "/v1/deployments", "Deployment", wanted)
-
-    def deployment(self, deployment: str = "latest", after: int = 0) -> Answer[DeploymentData]:
-        """Return the steps of a deployment after the first `after`. Waits up to a second for one."""
-        return self._call("GET", f"/v1/deployments/{quote(deployment, safe='')}?after={after}", "Deployment", extra_s=1)
-
-    def cancel_deployment(self, deployment: str) -> Answer[Operation]:
-        """Undo a deployment that still runs."""
-        return self._call("POST", f"/v1/deployments/{quote(deployment, safe='')}/cancel", "Operation", {})
-
-    def begin_patch(self, **wanted: Any) -> Answer[Operation]:
-        """Begin a patch that goes on without the caller. It takes the fields of `model.patching.PatchOrder`."""
-        return self._call("POST", "/v1/patch", "Operation", wanted)
-
     def patch(self, run: str = "", after: int = 0) -> Answer[PatchData]:
         """Return the last patch that was begun on this node. If that is still `run`, only its steps after the first
         `after`.
         """
         return self._call("GET", f"/v1/patch?{urlencode({'run': run, 'after': after})}", "Patch")
 
-    def steer_patch(self, command: str) -> Answer[Operation]:
-        """Tell this node to `resume` its last patch, to `cancel` it before the next node, or to `forget` it."""
-        return self._call("POST", f"/v1/patch/{quote(command, safe='')}", "Operation", {})
+    def forget_former_patch(self) -> Answer[Operation]:
+        """Tell a node of release 43bfc5d9 to forget its last patch."""
+        return self._call("POST", "/v1/patch/forget", "Operation", {})
 
     def begin_patch_job(self, job: str, *, command: str = "", reboot: bool = False) -> Answer[Operation]:
         """Run `command` as root on this node, or reboot it. The caller makes up `job`, in hexadecimal digits."""

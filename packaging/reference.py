@@ -22,7 +22,6 @@ from pydantic.fields import FieldInfo
 
 from farmd.base.manual import title_of, topics
 from farmd.cli.command_line import build_app
-from farmd.cli.command_table import ALIASES
 from farmd.cli.errors import exit_code_table
 from farmd.config.app import schema as app_schema
 from farmd.config.durations import duration_text
@@ -232,12 +231,6 @@ def _commands() -> Iterator[str]:
     yield _options(sorted(option for option in shared.items() if option not in root.options))
     for command in listed:
         yield from _command(command, shared)
-    yield "## Older spellings"
-    yield "These keep working, with their options, their JSON and their exit codes."
-    older: dict[str, list[str]] = {}
-    for spelling, alias in ALIASES.items():
-        older.setdefault(alias.shown, []).append(spelling)
-    yield _table(("Older", "Today"), ((_codes(spellings), f"`{shown}`") for shown, spellings in sorted(older.items())))
 
 
 def _command(command: Command, shared: dict[str, str]) -> Iterator[str]:

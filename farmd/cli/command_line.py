@@ -13,7 +13,7 @@ from typer.core import TyperGroup
 
 from farmd import __version__
 from farmd.base.phrases import paragraph
-from farmd.cli.command_table import ALIASES, COMMANDS, DEFAULT_VERBS, GROUPS, implementation_of
+from farmd.cli.command_table import COMMANDS, DEFAULT_VERBS, GROUPS, implementation_of
 from farmd.cli.errors import ExitCode
 from farmd.cli.options import ColourOption, JsonOption, NodeOption, SocketOption, TimeoutOption, add_verb
 from farmd.cli.output import print_note, say
@@ -72,29 +72,21 @@ def build_app(arguments: Sequence[str] | None = None) -> typer.Typer:
             groups[group].callback(invoke_without_command=True)(_help_if_alone)
             app.add_typer(groups[group], name=group)
         module, function = implementation_of(path)
-        listing = {"name": name, "is_change": path in CHANGING_COMMANDS, **_registration_options(path)}
+        epilog = f"\b\nExample:\n  farmctl {path} {COMMANDS[path].example}".rstrip()
+        listing = {"name": name, "is_change": path in CHANGING_COMMANDS, "epilog": epilog}
         add_verb(groups[group], getattr(import_module(module), function), **listing)
     return app
 
 
-def _registration_options(path: str) -> dict[str, Any]:
-    """Return the keyword arguments of `add_verb` for the command `path`: its help epilog, and an alias's settings."""
-    if (alias := ALIASES.get(path)) is None:
-        return {"epilog": f"\b\nExample:\n  farmctl {path} {COMMANDS[path].example}".rstrip()}
-    implied = [] if alias.place else alias.shown.removeprefix(alias.command).split()
-    return {"epilog": f"The usual command for this is `farmctl {alias.shown}`.", "hidden": True, "implied": implied}
-
-
 def _needed_commands(arguments: Sequence[str] | None) -> list[str]:
     """Return the commands that Typer must know to parse `arguments`; all for None. Each one costs an import."""
-    paths = [*COMMANDS, *ALIASES]
     if arguments is None:
-        return paths
+        return list(COMMANDS)
     words = positional_words(arguments)
     wanted = {command_path_in(words)}
     if wanted == {"help"}:
         wanted.add(command_path_in(" ".join(words[1:]).lower().split()))
-    return [path for path in paths if wanted & {path, path.split()[0]}]
+    return [path for path in COMMANDS if wanted & {path, path.split()[0]}]
 
 
 def _help_if_alone(context: typer.Context) -> None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""All commands of farmctl, and their released spellings. The help and the shell's completion need only this file."""
+"""All commands of farmctl. The help and the shell's completion need only this file."""
 
 from __future__ import annotations
 
@@ -17,20 +17,6 @@ class Listed(NamedTuple):
     """The kind of name that Tab offers as the first argument: `module`, `node`, `name` (either),
     `template` or `topic`.
     """
-
-
-class Alias(NamedTuple):
-    """A released spelling that the help hides. It keeps its options, its JSON and its exit codes."""
-
-    shown: str
-    """The current spelling of the command, to be typed instead."""
-    place: str = ""
-    """The alias's own `MODULE[:FUNCTION]`, if the shown command differs in its arguments or its JSON."""
-
-    @property
-    def command(self) -> str:
-        """The command that this alias stands for: `shown` without its arguments."""
-        return next(path for path in COMMANDS if f"{self.shown} ".startswith(f"{path} "))
 
 
 EVERY_DAY = {
@@ -112,7 +98,7 @@ COMMANDS = {
     "module pause": Listed("module.commands", "postgresql", "module"),
     "module resume": Listed("module.commands", "postgresql", "module"),
     "module boot": Listed("module.commands", "nginx off", "module"),
-    "module wait": Listed("module.commands:waitstate", "nginx Ready --wait 60", "module"),
+    "module wait": Listed("module.commands", "nginx Ready --wait 60", "module"),
     "module drill": Listed("module.drill", "postgresql", "module"),
     "module backup": Listed("module.backup", "postgresql", "module"),
     "module restore": Listed("module.backup", "postgresql", "module"),
@@ -189,49 +175,13 @@ COMMANDS = {
 """All commands, in the order of the help."""
 
 
-def _aliases_into_group(group: str, names: str) -> dict[str, Alias]:
-    """Return an alias for each space-separated command in `names` that has moved from the top level into `group`."""
-    return {name: Alias(f"{group} {name}") for name in names.split()}
-
-
-ALIASES = {
-    **_aliases_into_group("node", "weight promote leave remove replace reload firewall bgp version install uninstall"),
-    **_aliases_into_group("cluster", "confirm backup restore tiebreaker metrics certbot certificate rekey keygen"),
-    **_aliases_into_group("debug", "explain trace counters support check-config"),
-    **_aliases_into_group("module", "drill"),
-    **_aliases_into_group("lab", "demo"),
-    "ready": Alias("undrain"),
-    "third-vote": Alias("cluster tiebreaker"),
-    "diff": Alias("apply --dry-run"),
-    "story": Alias("why", "report.why"),
-    "sync status": Alias("status --verbose", "sync"),
-    "sync history": Alias("history", "cluster.history:releases"),
-    "sync rollback": Alias("rollback release", "sync"),
-    "module undo": Alias("rollback", "module.authoring"),
-    "module status": Alias("status", "report.status:modules"),
-    "module list": Alias("status", "report.status:modules"),
-    "module show": Alias("status", "report.status:modules"),
-    "module state": Alias("status", "module.commands"),
-    "module why": Alias("why", "report.why:decisions"),
-    "module events": Alias("events"),
-    "module log": Alias("events"),
-    "module logs": Alias("logs"),
-    "module output": Alias("logs"),
-    "module swap": Alias("switchover", "module.commands"),
-    "module prim": Alias("node promote", "module.commands"),
-    "module waitstate": Alias("module wait"),
-    "module forcestop": Alias("module stop --force"),
-    "module stopstart": Alias("module restart --full"),
-    "mirror status": Alias("status", "mirror.commands"),
-    "mirror swap": Alias("switchover", "mirror.commands"),
-    "mirror promote": Alias("node promote", "mirror.commands"),
-}
-
 SYNONYMS = {
     "failover": "switchover",
     "nodes": "status",
     "services": "status",
     "health": "status",
+    "list": "status",
+    "show": "status",
     "maintenance": "drain",
     "reboot": "patch",
     "export": "cluster export",
@@ -245,8 +195,6 @@ SYNONYMS = {
 
 
 def implementation_of(path: str) -> tuple[str, str]:
-    """Return the module and the name of the function that carries out a command or an alias."""
-    if path in ALIASES and not ALIASES[path].place:
-        path = ALIASES[path].command
-    module, _, function = (COMMANDS.get(path) or ALIASES[path]).place.partition(":")
+    """Return the module and the name of the function that carries out a command."""
+    module, _, function = COMMANDS[path].place.partition(":")
     return f"farmd.cli.{module}", function or path.split()[-1].replace("-", "_")

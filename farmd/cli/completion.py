@@ -14,7 +14,7 @@ from pathlib import Path
 
 from farmd.base.errors import FarmError
 from farmd.base.manual import manual, topics
-from farmd.cli.command_table import ALIASES, COMMANDS, DEFAULT_VERBS, GROUPS
+from farmd.cli.command_table import COMMANDS, DEFAULT_VERBS, GROUPS
 from farmd.cli.output import say
 from farmd.cli.overview import command_path_in, positional_words
 from farmd.cli.session import ALL, Session
@@ -77,7 +77,7 @@ def _word_candidates(before: Sequence[str]) -> list[str]:
         return list(dict.fromkeys(subcommands))
     if path != command_path_in(words):  # It has its first argument.
         return []
-    return _names_of_kind(COMMANDS[ALIASES[path].command if path in ALIASES else path].completes)
+    return _names_of_kind(COMMANDS[path].completes)
 
 
 def _names_of_kind(kind: str) -> list[str]:

@@ -15,7 +15,7 @@ from farmd import __version__
 from farmd.base.errors import DaemonUnreachable, NotPermitted
 from farmd.base.manual import linked_topic, manual, title_of, topics
 from farmd.base.phrases import paragraph
-from farmd.cli.command_table import ALIASES, COMMANDS
+from farmd.cli.command_table import COMMANDS
 from farmd.cli.errors import exit_code_table
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue import kinds_by_code
@@ -54,7 +54,7 @@ def help(  # noqa: A001 - the command's name
         wanted = dict.fromkeys([query.replace(" ", "-"), *(kind.runbook for kind in kinds)])
         parts += [_render_page(session, pages[topic], pages) for topic in wanted if topic in pages]
     if not any(parts):
-        commands = [path.split()[0] for path in (*COMMANDS, *ALIASES)]
+        commands = [path.split()[0] for path in COMMANDS]
         close_matches = difflib.get_close_matches(query, list(dict.fromkeys([*pages, *commands, *kinds_by_code()])))
         raise NO_SUCH_TOPIC.error(
             topic=query, guesses=" or ".join(f"`farmctl help {guess}`" for guess in close_matches)

@@ -21,7 +21,7 @@ from farmd.cli.output import ReaderGone, say
 from farmd.cli.overview import overview
 from farmd.cli.session import ALL, Session, run_on_all_nodes
 
-_EVERYDAY = ("status", "why", "events", "story", "module list", "module status")
+_EVERYDAY = ("status", "why", "events")
 """Commands that people and their scripts run all day."""
 
 

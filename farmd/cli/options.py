@@ -6,7 +6,7 @@ from __future__ import annotations
 import inspect
 import platform
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -72,17 +72,17 @@ _AcceptCodesOption = Annotated[
 ]
 
 
-def add_verb(app: typer.Typer, function: Callable[..., None], implied: Sequence[str] = (), **listing: Any) -> None:
+def add_verb(app: typer.Typer, function: Callable[..., None], **listing: Any) -> None:
     """Register `function` as a command of the Typer `app`, with the global options beside its own.
 
-    `implied` are options that the command always gets, and `listing` its name and the like, for Typer. A parameter of
+    `listing` is its name and the like, for Typer. A parameter of
     the function (such as `timeout`) replaces the global option of that name. Everyday commands name `typer` in their
     annotations without importing it, so this function supplies that name.
     """
     own_parameters = list(inspect.signature(function, locals={"typer": typer}, eval_str=True).parameters.values())[1:]
     taken = {parameter.name for parameter in own_parameters}
     if waiting := Waiting.of(own_parameters):
-        own_parameters = [waiting.as_option(parameter) for parameter in own_parameters]
+        own_parameters = waiting.as_options(own_parameters)
     added = [parameter for parameter in _COMMON if parameter.name not in taken]
     is_change = listing.pop("is_change", False)
     consenting = [parameter for parameter in _CONSENTING if is_change and parameter.name not in taken]
@@ -93,11 +93,11 @@ def add_verb(app: typer.Typer, function: Callable[..., None], implied: Sequence[
     bare_s = settings.pop("bare_s", {}) | ({"--wait": waiting.limit_s} if waiting else {})
 
     class VerbCommand(TyperCommand):
-        """A Typer command that adds the implied options, and accepts units and optional values for seconds."""
+        """A Typer command that accepts units and optional values for seconds."""
 
         def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-            """Parse `args` after adding the implied options and converting durations to seconds."""
-            return super().parse_args(ctx, normalize_durations(ctx, [*implied, *args], bare_s))
+            """Parse `args` after converting durations to seconds."""
+            return super().parse_args(ctx, normalize_durations(ctx, args, bare_s))
 
     if not any_node:  # The help must not offer `--node`. It is still parsed, so that the refusal can say why.
         added = [option.replace(annotation=_HiddenNode) if option.name == "node" else option for option in added]

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from farmd.cli.command_table import ALIASES, COMMANDS, DEFAULT_VERBS, EVERY_DAY, GROUPS, SYNONYMS, TASKS
+from farmd.cli.command_table import COMMANDS, DEFAULT_VERBS, EVERY_DAY, GROUPS, SYNONYMS, TASKS
 
 HELP_OPTIONS = ("-h", "--help")
 OPTIONS_WITH_VALUE = ("--socket", "--node", "--timeout")
@@ -39,9 +39,9 @@ def positional_words(arguments: Sequence[str]) -> list[str]:
 
 
 def command_path_in(words: Sequence[str]) -> str:
-    """Return the command, alias or group with which `words` begin; "" if there is none."""
+    """Return the command or group with which `words` begin; "" if there is none."""
     for path in (" ".join(words[:2]), " ".join(words[:1])):
-        if path in COMMANDS or path in ALIASES or path in GROUPS:
+        if path in COMMANDS or path in GROUPS:
             return path
     return ""
 
@@ -51,10 +51,12 @@ def suggest_commands(word: str, group: str = "") -> list[str]:
     from difflib import get_close_matches
 
     meanings: dict[str, list[str]] = {}
-    shown = {path: path for path in (*COMMANDS, *GROUPS)} | {old: alias.shown for old, alias in ALIASES.items()}
+    shown = {path: path for path in (*COMMANDS, *GROUPS)}
     for path, command in (shown | SYNONYMS).items():
         owner, _, name = path.rpartition(" ")
-        is_foreign = owner != group and (owner == "lab" or group in DEFAULT_VERBS)
+        is_lab_word = owner == "lab" and name != "demo"
+        may_be_argument = group in DEFAULT_VERBS and path != word
+        is_foreign = owner != group and (is_lab_word or may_be_argument)
         if not is_foreign and command not in meanings.setdefault(name, []):
             meanings[name].append(command)
     near = get_close_matches(word, meanings, n=1, cutoff=0.7)

@@ -38,7 +38,7 @@ def switchover(
     It is refused if farmd finds that the application could not start on the standby, or that a firewall drops its port.
     """
     if _is_standalone_mirror(session, name):
-        mirrors.swap(session, name, force)
+        mirrors.swap(session, name, force=force)
         return
     if force:
         raise FORCE_NEEDS_STANDALONE.error(name=name)
@@ -63,9 +63,9 @@ def promote(
     replaced.
     """
     if not _is_standalone_mirror(session, name):
-        modules.prim(session, name, accept, wait, yes, force)
+        modules.prim(session, name, accept, wait, yes=yes, force=force)
     elif session.node is None:
-        mirrors.promote(session, name, accept or "nothing", yes, force)
+        mirrors.promote(session, name, accept or "nothing", yes=yes, force=force)
     else:
         raise PROMOTION_IS_LOCAL.error(node=session.node)
 

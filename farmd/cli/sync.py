@@ -5,13 +5,11 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 
 from farmd.apps import layout
-from farmd.base.errors import FarmError
-from farmd.cli.module_text import shared_paths_table
 from farmd.cli.session import Session, verb
 from farmd.config import stacks
 from farmd.findings.catalogue.applications import APPLICATION_ROLLS_BACK_ALONE
@@ -68,41 +66,6 @@ def publish(
     else:
         order = ReleaseOrder("publish", _resolve_dot_paths(paths), note=message, accept=accept)
         session.follow(publish_or_roll_back(session, order, scan=scan))
-
-
-@verb(any_node=True, one_node=True)
-def status(session: Session) -> None:
-    """Show each node's version of each shared path, and what was changed there."""
-    local_answer = session.client().sync()
-    names = [member["name"] for member in session.client().status().data["members"] if member["role"] == "node"]
-    nodes: dict[str, Any] = {}
-    unasked = []
-    for name in names:
-        try:
-            nodes[name] = (local_answer if name == local_answer.node else session.on(name).client().sync()).data
-        except FarmError as error:
-            unasked.append(f"?  {name} cannot be asked: {error.cause}")
-    copies = [(name, path) for name, data in nodes.items() for path in data["paths"]]
-    text = shared_paths_table(copies, session.style) or "No path is shared. `farmctl help sync-files` says how."
-    session.emit("SyncNodes", {"nodes": nodes}, "\n".join([text, *unasked]), node=local_answer.node)
-
-
-@verb(any_node=True, one_node=True)
-def rollback(
-    session: Session,
-    version: Annotated[
-        int | None, typer.Argument(metavar="[VERSION]", min=1, help="By default the one before the newest")
-    ] = None,
-    paths: Annotated[list[str] | None, typer.Option("--path", metavar="PATH", help="Only this shared path")] = None,
-    message: NoteOption = "",
-    accept: LossOption = None,
-) -> None:
-    """Deploy the files of an earlier version as the next one, node by node.
-
-    Without VERSION it never goes to a version that farmd has rejected, and changes nothing right after such an undo.
-    certbot's directory and applications are left as they are, unless --path names them.
-    """
-    roll_back_release(session, version or 0, paths or (), message, accept or ())
 
 
 def roll_back_release(

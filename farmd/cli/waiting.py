@@ -32,29 +32,27 @@ class Waiting:
             return None
         return cls(defaults.get("wait_duration", defaults["wait"]), is_switch="wait_duration" in defaults)
 
-    def as_option(self, parameter: inspect.Parameter) -> inspect.Parameter:
-        """Return `parameter` as a Typer option if it is `wait` or `wait_duration`; any other parameter unchanged."""
-        if parameter.name == "wait":
-            limit = "no limit" if math.isinf(self.limit_s) else f"{self.limit_s:g}"
-            text = (
-                f"Wait until it is healthy, at most SECONDS; then exit 3  [SECONDS: {limit}]"
-                if self.is_switch
-                else f"Wait until it is done, at most SECONDS; then exit 7. 0 or --no-wait: do not  [default: {limit}]"
-            )
-            option = typer.Option("--wait", metavar="[SECONDS]", min=0, help=text)
-        elif parameter.name == "wait_duration":
-            option = typer.Option("--wait-duration", min=0, hidden=True)
-        else:
-            return parameter
-        return parameter.replace(annotation=Annotated[float | None, option], default=None)
+    def as_options(self, parameters: Sequence[inspect.Parameter]) -> list[inspect.Parameter]:
+        """Return the verb's `parameters` for Typer: the one option `--wait` stands for `wait` and `wait_duration`."""
+        limit = "no limit" if math.isinf(self.limit_s) else f"{self.limit_s:g}"
+        text = (
+            f"Wait until it is healthy, at most SECONDS; then exit 3  [SECONDS: {limit}]"
+            if self.is_switch
+            else f"Wait until it is done, at most SECONDS; then exit 7. 0 or --no-wait: do not  [default: {limit}]"
+        )
+        option = Annotated[float | None, typer.Option("--wait", metavar="[SECONDS]", min=0, help=text)]
+        return [
+            parameter.replace(annotation=option, default=None) if parameter.name == "wait" else parameter
+            for parameter in parameters
+            if parameter.name != "wait_duration"
+        ]
 
     def verb_arguments(self, given: dict[str, Any]) -> dict[str, Any]:
         """Convert the parsed options `given` into the verb's arguments, filling in the default time to wait."""
         wait_s = self.limit_s if given["wait"] is None else given["wait"]
         if not self.is_switch:
             return given | {"wait": wait_s}
-        duration_s = wait_s if given["wait_duration"] is None else given["wait_duration"]
-        return given | {"wait": bool(given["wait"]), "wait_duration": duration_s}
+        return given | {"wait": bool(given["wait"]), "wait_duration": wait_s}
 
 
 def normalize_durations(context: Any, words: Sequence[str], bare_s: Mapping[str, float]) -> list[str]:

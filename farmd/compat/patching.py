@@ -62,7 +62,7 @@ def take_over_former_patch(client: Client, node: str, last_patch: PatchData) -> 
         return {}
     if last_patch["is_running"]:
         raise PATCH_RUNS.error(node=node)
-    client.steer_patch("forget")
+    client.forget_former_patch()
     return dict.fromkeys(last_patch["drained"], last_patch["begun_at"])
 
 

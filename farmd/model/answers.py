@@ -102,14 +102,6 @@ class StepData(TypedDict):
     """What `farmctl --json` prints for a result."""
 
 
-class DeploymentData(TypedDict):
-    """kind Deployment: some steps of a deployment that runs, or has ended."""
-
-    deployment: str
-    steps: list[StepData]
-    is_running: bool
-
-
 class MemberData(TypedDict):
     """A member as the answering node sees it; None = not known, or never."""
 

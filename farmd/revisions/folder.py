@@ -22,15 +22,13 @@ from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.folder import MODULES, MOST_BYTES, plain_file
 from farmd.config.module.review import review
-from farmd.config.module.store import archive_module, named_as, previous_version
+from farmd.config.module.store import archive_module, named_as
 from farmd.config.text_file import decode_anyhow
 from farmd.config.toml_text import read_text, tables
 from farmd.findings.catalogue.revisions import (
     CLUSTER_FILE_MISSING,
     CLUSTER_FILE_UNREADABLE,
-    MODULE_CHANGE_UNDONE,
     MODULES_TOO_LARGE,
-    NO_EARLIER_MODULE,
 )
 from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.files import AUTHORITY, FARM_KEY, KEYS, ClusterFiles, StoredFile, shared, with_own
@@ -310,31 +308,6 @@ def _replaced_ns(kept: Path) -> int:
     """
     place = kept.with_suffix("")
     return max(path.stat().st_mtime_ns for path in (place, *place.glob("[!.]*/**/*")))
-
-
-@contextmanager
-def earlier_module(farm_toml: Path, name: str) -> Iterator[Path]:
-    """Yield a folder with the files that the module `name` had before its last change.
-
-    Raises NotFound, or Refused after an undo.
-
-    The revisions decide, if they have the module. The versions on this disk include edits that nobody applied.
-    """
-    current = _files_of_module(dict(modules_in(farm_toml.with_name(MODULES), math.inf)), name)
-    revisions = [entry.revision for entry in reversed(archive_of(farm_toml).all())]
-    versions = [_files_of_module(revision.files.modules, name) for revision in revisions]
-    if not any(versions):
-        yield previous_version(farm_toml, name)
-        return
-    if (
-        back := next((index for index, version in enumerate(versions) if version and version != current), None)
-    ) is None:
-        raise NO_EARLIER_MODULE.error(module=name)
-    if back and (revisions[back - 1].is_undo or revisions[back].confirm_s):
-        raise MODULE_CHANGE_UNDONE.error(module=name)
-    with tempfile.TemporaryDirectory(prefix="farmctl-") as staging:
-        write_modules(versions[back], Path(staging))
-        yield Path(staging) / MODULES / name
 
 
 def write_modules(modules: Mapping[str, StoredFile], staging: Path, mode: int = 0o755) -> None:

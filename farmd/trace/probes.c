@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// The probes of `farmctl trace`, compiled by bcc when it starts. Everything in capitals is defined by
+// The probes of `farmctl debug trace`, compiled by bcc when it starts. Everything in capitals is defined by
 // farmd/trace/program.py: offsets of the running kernel, this namespace, the filter of clients, the bounds.
 // Kernel memory is read by explicit calls only, so that no header's idea of a struct matters.
 #include <uapi/linux/bpf.h>

@@ -113,7 +113,7 @@ def test_a_publication_reaches_all_visitors_and_so_does_its_rollback(lab, visito
     must(lab, "node2", f"echo second >{PAGE}.new; mv {PAGE}.new {PAGE}; farmctl sync")
     assert visitors.pages() == {"second"}
 
-    must(lab, "node3", "farmctl sync rollback")
+    must(lab, "node3", "farmctl rollback release")
     assert visitors.pages() == {"first"}
 
 
@@ -127,7 +127,7 @@ def test_a_broken_release_reaches_no_visitor_and_a_good_one_reaches_all(lab, vis
     assert {visit.error or visit.page for visit in visitors.take()} <= {"first"}
     must(lab, "node1", f"cd /var/tmp/release; echo released >index.html; chmod 644 index.html; {deploy}")
     assert visitors.pages() == {"released"}
-    must(lab, "node2", "farmctl sync rollback")
+    must(lab, "node2", "farmctl rollback release")
     assert runs_of_postgresql(commits) == 1
 
 
@@ -155,7 +155,9 @@ def test_an_apply_serves_a_new_vip_on_all_nodes_and_leaves_the_database_running(
 
 
 def test_top_and_the_metrics_show_the_traffic_of_website_and_database(lab):
-    targets = json.loads(database.must(lab, "node2", "farmctl", "--json", "metrics", "on"))["data"]["targets"]
+    targets = json.loads(database.must(lab, "node2", "farmctl", "--json", "cluster", "metrics", "on"))["data"][
+        "targets"
+    ]
     busy = {("db", database.primary(lab)), *(("nginx", node) for node in NODES)}
 
     def in_top():

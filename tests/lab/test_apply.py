@@ -50,7 +50,7 @@ def test_an_apply_of_unchanged_files_replaces_what_another_node_has_reloaded(far
         return any("is not in force" in one["text"] for one in farm.status("node1")["problems"])
 
     with_port(farm, "node2", 8099)
-    assert ctl(farm, "node2", "reload").returncode == 0
+    assert ctl(farm, "node2", "node", "reload").returncode == 0
     farm.wait("node1 knows of it", is_pending, seconds=PATIENCE_S)
 
     applied = ctl(farm, "node1", "apply")
@@ -71,7 +71,7 @@ def test_an_error_is_named_and_changes_nothing(farm: Farm) -> None:
     assert "farm.toml:" in refused.stderr
     assert "glacial" in refused.stderr
     file_of(farm, "node1").write_text(text)
-    assert ctl(farm, "node1", "diff").stdout == "nothing would change\n"
+    assert ctl(farm, "node1", "apply", "--dry-run").stdout == "nothing would change\n"
 
 
 @pytest.mark.rotates(2, group="variants")
@@ -107,7 +107,7 @@ def test_who_was_away_has_it_before_it_serves_and_can_be_rolled_back(farm: Farm)
     applied = ctl(farm, "node1", "apply", "--confirm", "300")
     assert applied.returncode == 0, applied.stderr
     assert "node3" in applied.stdout
-    assert ctl(farm, "node1", "confirm").returncode == 0
+    assert ctl(farm, "node1", "cluster", "confirm").returncode == 0
 
     farm.lab.start("node3")
     farm.wait_serving(NODES, seconds=PATIENCE_S)
@@ -139,13 +139,17 @@ def test_what_all_have_reloaded_is_what_later_changes_begin_with(farm: Farm) -> 
     before = file_of(farm, "node1").read_text()
     reload_with(8004)
     file_of(farm, "node1").write_text(before)
-    assert "Nobody will serve this any more" in ctl(farm, "node1", "reload").stdout
-    farm.wait("diff says so", lambda: "node1 has loaded" in ctl(farm, "node2", "diff").stdout, seconds=PATIENCE_S)
+    assert "Nobody will serve this any more" in ctl(farm, "node1", "node", "reload").stdout
+    farm.wait(
+        "diff says so",
+        lambda: "node1 has loaded" in ctl(farm, "node2", "apply", "--dry-run").stdout,
+        seconds=PATIENCE_S,
+    )
     assert "-port = 8004" in ctl(farm, "node1", "apply").stderr
     wait_for(8004, is_there=False)
 
     reload_with(8005)
-    assert ctl(farm, "node2", "diff").stdout == "nothing would change\n"
+    assert ctl(farm, "node2", "apply", "--dry-run").stdout == "nothing would change\n"
     farm.lab.api("node2").change_configuration(keys="add")  # As `rekey` and `remove` do.
     assert "8005" in file_of(farm, "node2").read_text()
 
@@ -157,7 +161,7 @@ def test_a_serving_farm_changes_its_delivery_only_if_the_switch_floods(
 ) -> None:
     farm = make_farm(nodes=2, delivery=Delivery.DIRECTED, console=True)
     rewrite(farm, ["node1"], replaced('"directed"', f'"{delivery}"'))
-    assert "apply --confirm" in ctl(farm, "node1", "diff").stdout
+    assert "apply --confirm" in ctl(farm, "node1", "apply", "--dry-run").stdout
 
     def flood_to(host: str, how: str = "on") -> None:
         plan = farm.lab.plan
@@ -166,7 +170,7 @@ def test_a_serving_farm_changes_its_delivery_only_if_the_switch_floods(
 
     for node in ("node1", "node2"):
         flood_to(node, "off")
-    reloaded = ctl(farm, "node1", "reload")
+    reloaded = ctl(farm, "node1", "node", "reload")
     assert (reloaded.returncode != 0, "do not reach node1" in reloaded.stderr) == (True, True)
     for node in ("node1", "node2"):
         refused = ctl(farm, "node1", "apply")
@@ -185,13 +189,13 @@ def test_changes_begin_with_the_new_name_of_a_renamed_farm(make_farm: MakeFarm) 
     farm.wait("all have the new rule", lambda: all(8001 in ports(farm, node) for node in NODES), seconds=PATIENCE_S)
     renamed = replaced(f'name = "{farm.status("node1")["farm"]}"', 'name = "other"', 1)
     for node in NODES:
-        assert ctl(farm, node, "leave", "--force", "--within", "1").returncode == 0
+        assert ctl(farm, node, "node", "leave", "--force", "--within", "1").returncode == 0
     farm.wait("each farmd has ended", lambda: not any(part_pid(farm, node, ProcessRole.DAEMON) for node in NODES))
     rewrite(farm, NODES, renamed)
     for node in NODES:
         farm.lab.start(node)
     farm.wait_serving(NODES, seconds=PATIENCE_S)
 
-    farm.wait("diff takes the new name", lambda: ctl(farm, "node1", "diff").returncode == 0)
+    farm.wait("diff takes the new name", lambda: ctl(farm, "node1", "apply", "--dry-run").returncode == 0)
     assert "cannot be called" in ctl(farm, "node1", "rollback", "0").stderr
     assert 'name = "other"' in file_of(farm, "node1").read_text()

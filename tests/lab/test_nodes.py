@@ -45,4 +45,4 @@ def test_a_node_passes_orders_on_to_another_one_and_to_all(module_farm: MakeFarm
     assert "-- node3" in silent.stderr
     farm.lab.thaw("node2", tuple(ProcessRole))
 
-    assert "only on the node where it runs" in ctl(farm, "--node", "node2", "keygen", "x").stderr
+    assert "only on the node where it runs" in ctl(farm, "--node", "node2", "cluster", "keygen", "x").stderr

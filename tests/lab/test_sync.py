@@ -81,13 +81,13 @@ def test_farmctl_publishes_without_moving_a_client_and_rolls_back_node_by_node(f
     farm.lab.start("node3")
     farm.wait("it is back", lambda: farm.lab.api("node3").sync().data["version"] == 2)
     assert farm.status("node1")["view"]["epoch"] == epoch
-    assert "(node 3 of 3)" in farmctl(farm, "node3", "sync", "rollback").stderr
+    assert "(node 3 of 3)" in farmctl(farm, "node3", "rollback", "release").stderr
 
     assert [page.read_text() for page in pages] == ["first"] * 3
-    assert "rollback to 1" in must(farm, "node1", "sync", "history")
-    assert must(farm, "node1", "sync", "status").count("3  current") == 3
+    assert "rollback to 1" in must(farm, "node1", "history")
+    assert must(farm, "node1", "status", "--verbose").count("3  current") == 3
     farm.wait("all know it", lambda: farm.status("node1")["sync"][0]["nodes"] == dict.fromkeys(NODES, 3))
-    assert "VERSION" in must(farm, "node1", "status", "--verbose", "--wait", "--wait-duration", "20")
+    assert "VERSION" in must(farm, "node1", "status", "--verbose", "--wait", "20")
 
 
 @pytest.mark.parametrize("absence", ["cable", "crash", "leave"])

@@ -61,7 +61,18 @@ def traces(farm: Farm, *nodes: str, options: tuple[str, ...] = (), seconds: int 
     seconds *= len(nodes)  # On a busy machine, one trace may be compiled long after another has begun.
     for node in nodes:
         config = farm.lab.plan.home(farm.lab.plan.host(node)) / "farm.toml"
-        argv = [sys.executable, "-m", "farmd.cli", "trace", "--json", "--config", str(config), "--for", str(seconds)]
+        argv = [
+            sys.executable,
+            "-m",
+            "farmd.cli",
+            "debug",
+            "trace",
+            "--json",
+            "--config",
+            str(config),
+            "--for",
+            str(seconds),
+        ]
         command = farm.lab.command(node, [*argv, *(option.format(node=node) for option in options)])
         started.append(Trace(subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)))
     try:
@@ -298,7 +309,7 @@ def test_without_a_filter_it_says_to_start_farmd(tmp_path: Path, calm_farm: Farm
     home = calm_farm.lab.plan.home(calm_farm.lab.plan.host("node1"))
     text = (home / "farm.toml").read_text().replace('/node1"', '/absent"', 3)
     (tmp_path / "farm.toml").write_text(text)
-    argv = [sys.executable, "-m", "farmd.cli", "trace", "--config", str(tmp_path / "farm.toml")]
+    argv = [sys.executable, "-m", "farmd.cli", "debug", "trace", "--config", str(tmp_path / "farm.toml")]
     done = calm_farm.lab.exec("node1", argv)
 
     assert done.returncode == 1

@@ -92,6 +92,6 @@ def test_a_late_node_stays_while_no_other_could_serve_and_the_others_say_that_th
         farm.wait("node2 says so", lambda: f"is stuck on {LATE}," in problems(farm, "node2"), seconds=PATIENCE_S)
         farm.wait_serving([LATE])
 
-        assert ctl(farm, "node2", "ready", "node2").returncode == 0
+        assert ctl(farm, "node2", "undrain", "node2").returncode == 0
         farm.wait("it is undone", lambda: 8002 not in ports(farm, "node2"), seconds=PATIENCE_S)
         farm.wait_serving(["node2"], seconds=PATIENCE_S)

@@ -44,7 +44,7 @@ def test_the_store_decides_who_goes_on(make_farm: MakeFarm, tmp_path: Path) -> N
         farm.wait_serving(NODES, seconds=PATIENCE_S)
     before = farm.status("node1")["config_hash"]
     (store := tmp_path / "another").mkdir()
-    moved = farmctl("--socket", str(farm.lab.api("node1").path), "third-vote", f"file:{store}")
+    moved = farmctl("--socket", str(farm.lab.api("node1").path), "cluster", "tiebreaker", f"file:{store}")
     assert moved.returncode == 0, moved.stderr
     wait_in_force(farm, NODES, before)
     farm.wait_serving(NODES, seconds=PATIENCE_S)
@@ -58,12 +58,12 @@ def test_the_store_decides_who_goes_on(make_farm: MakeFarm, tmp_path: Path) -> N
     (part,) = store.iterdir()
     subprocess.run(["chattr", "+i", part], check=True)  # Its files can be read and locked, but not replaced.
     try:
-        left = farmctl("--socket", str(farm.lab.api("node2").path), "leave", "--within", "0")
+        left = farmctl("--socket", str(farm.lab.api("node2").path), "node", "leave", "--within", "0")
     finally:
         subprocess.run(["chattr", "-i", part], check=True)
     assert "the tiebreaker refuses writes" in left.stderr
 
     store.rename(tmp_path / "gone")  # node1 learns that only at its next poll.
-    left = farmctl("--socket", str(farm.lab.api("node2").path), "leave", "--within", "0")
+    left = farmctl("--socket", str(farm.lab.api("node2").path), "node", "leave", "--within", "0")
     assert "the tiebreaker does not answer" in left.stderr
     farm.wait_serving(NODES, seconds=PATIENCE_S)

@@ -84,7 +84,6 @@ SUBJECTS = {
     "farmd/mirror": f"{_DATABASES} mirror/* sim/mirror/* sim/joint/*",
     "farmd/_mirrorfs.pyi": "",
     "farmd/py.typed": "",
-    "farmd/mirrord": "mirror/first_release released/*",
     "farmd/sandbox": "mirror/trial servers/backups servers/standby_drill servers/wrong_settings servers/containers",
     "farmd/sync": f"{_SHARED_PATHS} sim/joint/*",
     "farmd/registers": (

@@ -53,7 +53,7 @@ def dropping(lab, match, *nodes):
 @contextmanager
 def monitored(lab, folder, node="node1"):
     """Set monitoring up as the manual says. The administrator works on `node`."""
-    config = must(lab, node, "farmctl", "metrics", "on")
+    config = must(lab, node, "farmctl", "cluster", "metrics", "on")
     with prometheus_with(folder, config, len(lab.plan.members), lab.plan.host("client1").namespace) as server:
         lab.api(node).set_user("viewer", role="monitor", password=PASSWORD)
         yield Monitored(lab, server, node)

@@ -172,7 +172,7 @@ def test_planned_work_fires_nothing(watched, site):
         watched.lab.send_signal("node3", [ProcessRole.POOL], signal.SIGKILL)
         watched.stays_quiet("node-drained")
         watched.lab.start("node3")
-        must(watched.lab, "node3", "farmctl", "leave")
+        must(watched.lab, "node3", "farmctl", "node", "leave")
         watched.stays_quiet("node-left")
         watched.lab.start("node3")
         watched.evaluated('farm_up{node="node3"} == 1')

@@ -249,7 +249,7 @@ def test_a_folder_that_took_the_directorys_place_after_create_is_refused_with_a_
     with TwoNodes("our", *more, tls=False) as nodes:
         one, two = nodes.nodes
         mirror, place, private = one.status()["mirror"], two.home / "new", two.home / "private"
-        create = ["--directory", str(place), "--node", "2", "--no-tls", "--id", mirror, *more]
+        create = ["--directory", str(place), "--number", "2", "--no-tls", "--id", mirror, *more]
         create += ["--listen", f"{two.address}:7800", "--peer", f"{one.address}:7800"]
         create += ["--arbiter", one.status()["arbiter"]]
         two.ctl("stop")

@@ -58,20 +58,20 @@ def record(lab: Lab, package: Path, folder: Path) -> None:
     token = json.loads(must(lab, "node1", "farmctl", "--json", "user", "token", "probe"))["data"]["token"]
     (folder / "token").write_text(token)
     must(lab, "node1", "farmctl", "user", "add", "admin")
-    must(lab, "node1", "farmctl", "weight", "node1", "50")
+    must(lab, "node1", "farmctl", "node", "weight", "node1", "50")
     _wait_healthy(lab)
     _write_answers(lab, folder / "answers/farm.json", has_database=False)
 
     _publish_twice(lab)
     database.add_database(lab)
     for node in database.PAIR:
-        must(lab, node, "farmctl", "module", "swap", "db")
+        must(lab, node, "farmctl", "switchover", "db")
         database.in_order(lab, database.other(node))
     Farm(lab).wait("a story is told", lambda: bool(lab.api("node1").stories().data["stories"]), seconds=60)
     _wait_healthy(lab)
     _write_answers(lab, folder / "answers/database.json", has_database=True)
 
-    must(lab, "node1", "farmctl", "backup", "/var/tmp/backup.json")
+    must(lab, "node1", "farmctl", "cluster", "backup", "/var/tmp/backup.json")
     (folder / "backup.json").write_bytes(lab.server("node1").path("/var/tmp/backup.json").read_bytes())
     for node in database.PAIR:
         pack = (

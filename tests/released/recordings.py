@@ -3,7 +3,7 @@
 
     answers/farm.json        by node and path: the API's answers of a cluster that has only a rule
     answers/database.json    the same after PostgreSQL has become the module `db`, and has moved there and back
-    backup.json              `farmctl backup`
+    backup.json              `farmctl cluster backup`
     token                    of the account `probe`
     NODE/etc, NODE/var       the server's files
     NODE/srv/site            since format 3: a shared path, published twice

@@ -46,7 +46,7 @@ def previous_cluster(recorded, monkeypatch):
         ("status --check", "node3"),
         ("--node node3 status --check", "db"),
         ("module list", "db"),
-        ("module show db", "db"),
+        ("status db", "db"),
         ("mirror status db --check", "in sync"),
         ("top --clients", "primary"),
         ("story", "db"),

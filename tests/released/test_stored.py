@@ -123,7 +123,7 @@ def test_a_backup_restores_the_files_of_the_cluster(recorded, loaded, state, tmp
     monkeypatch.setattr(founding, "own_addresses", lambda: [ip_address("10.77.0.11")])
     monkeypatch.setattr(backup, "start_units", lambda *_, **__: None)
 
-    code = run(["restore", str(recorded / "backup.json")])
+    code = run(["cluster", "restore", str(recorded / "backup.json")])
 
     assert code == 0, capsys.readouterr().err
     assert KeyedConfig.load(etc / "farm.toml").id == loaded.id

@@ -106,7 +106,7 @@ def _frozen_reads(it: Victims, node: str) -> None:
 
 def _trial(it: Victims, node: str) -> None:
     """The other node starts it on a clone of its replica. That harms nobody, and leaves nothing."""
-    said = must(it.lab, node, "farmctl", "drill", "db", "--standby")
+    said = must(it.lab, node, "farmctl", "module", "drill", "db", "--standby")
     assert "databases: 2, tables: " in said, said
     look = ("ls", "-A", "/var/lib/postgresql/15", "/etc/postgresql/15")  # An automatic trial may follow at once.
     Farm(it.lab).wait("no clone is left", lambda: "farmd-trial" not in must(it.lab, other(node), *look), seconds=120)

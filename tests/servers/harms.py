@@ -269,7 +269,7 @@ def _stopped(it: Victims, node: str) -> None:
     it.order(node, "stop")
     it.wait(other(node), "PRIM (Ready)")
     for name in it.units:
-        refused = it.lab.server(other(node)).run(["farmctl", "module", "swap", name])
+        refused = it.lab.server(other(node)).run(["farmctl", "switchover", name])
         assert f"stopped on {node}" in refused.stderr, refused
     it.order(node, "start")
 
@@ -350,7 +350,7 @@ def _swap(it: Victims, node: str) -> None:
 def _drill(it: Victims, node: str) -> None:
     """It goes to the other node and back, and a person reads how long clients had to wait."""
     for name in it.units:
-        said = must(it.lab, node, "farmctl", "drill", name, "--yes")
+        said = must(it.lab, node, "farmctl", "module", "drill", name, "--yes")
         assert "clients waited" in said, said
         sys.stderr.write(said)
 

@@ -58,7 +58,7 @@ def test_the_other_server_gets_all_rows_while_clients_write(make_servers: MakeSe
     count = "SELECT (SELECT count(*) FROM bulk), (SELECT count(*) FROM t)"
     rows = sql(lab, count)
 
-    must(lab, "node1", "farmctl", "module", "swap", "db")
+    must(lab, "node1", "farmctl", "switchover", "db")
     in_order(lab, "node2")
     assert sql(lab, count) == rows
 
@@ -68,7 +68,7 @@ def test_a_stale_replica_does_not_replace_the_good_one_after_a_removal(make_serv
     must(lab, "node1", "sh", "-c", f"{database.LISTEN}systemctl restart postgresql@15-main")
     database.add_module(lab, "postgresql", "db", "")
     must(lab, "node1", "mv", "/etc/farmd/modules/db", "/var/tmp")
-    assert "would end the mirror" in lab.server("node1").run(["farmctl", "reload"]).stderr
+    assert "would end the mirror" in lab.server("node1").run(["farmctl", "node", "reload"]).stderr
     must(lab, "node1", "mv", "/var/tmp/db", "/etc/farmd/modules")
     lab.power("node2", Power.OFF)
     database.wait_state(lab, "node1", "ALONE (Ready)")

@@ -59,7 +59,7 @@ def test_a_server_whose_interface_has_another_name_serves_again(lab: Lab) -> Non
         ctl(lab, "node3", "drain", "node3", "--no-wait")
         Farm(lab).wait_serving(NODES[:2], seconds=60)
         rename(lab, "node3", "eth0", "lan0")
-        ctl(lab, "node3", "ready", "node3")
+        ctl(lab, "node3", "undrain", "node3")
         Farm(lab).wait_serving(NODES, seconds=60)
     rename(lab, "node3", "lan0", "eth0")
     # Until farmd has noticed, all three still seem to serve.
@@ -138,23 +138,23 @@ def test_a_reboot_gives_its_clients_away_first(lab: Lab) -> None:
 @variant
 def test_a_server_that_has_left_stays_out_until_it_is_called_back(lab: Lab) -> None:
     lab.server("node3").run(["sh", "-c", "echo '[[rule' >>/etc/farmd/farm.toml"])  # An edit that nobody applied.
-    ctl(lab, "node3", "leave")
+    ctl(lab, "node3", "node", "leave")
     Farm(lab).wait("node1 names the way back", lambda: "farmctl undrain node3" in ctl(lab, "node1", "status"))
     Farm(lab).wait("node3 says so", lambda: "has left" in ctl(lab, "node3", "status"))
-    assert "would get the new keys" in lab.server("node1").run(["farmctl", "replace", "node3"]).stderr
+    assert "would get the new keys" in lab.server("node1").run(["farmctl", "node", "replace", "node3"]).stderr
 
     lab.server("node1").run(["sed", "-i", "1i # A change.", "/etc/farmd/farm.toml"])
     ctl(lab, "node1", "apply")
     Farm(lab).wait(
         "node3 has it", lambda: "A change" in lab.server("node3").run(["cat", "/etc/farmd/farm.toml"]).stdout
     )
-    Farm(lab).wait("node3 reloads", lambda: lab.server("node3").run(["farmctl", "reload"]).returncode == 0)
+    Farm(lab).wait("node3 reloads", lambda: lab.server("node3").run(["farmctl", "node", "reload"]).returncode == 0)
     time.sleep(5)
     assert Farm(lab).status("node3")["phase"] == "left"
     lab.server("node3").run(["sed", "-i.own", '/^\\[node]/,$ s/"node3"/"node1"/', "/etc/farmd/farm.toml"])
-    assert "has no address of node1" in lab.server("node3").run(["farmctl", "ready", "node3"]).stderr
+    assert "has no address of node1" in lab.server("node3").run(["farmctl", "undrain", "node3"]).stderr
     lab.server("node3").run(["mv", "/etc/farmd/farm.toml.own", "/etc/farmd/farm.toml"])
-    ctl(lab, "node1", "ready", "node3")
+    ctl(lab, "node1", "undrain", "node3")
     Farm(lab).wait_serving(NODES, seconds=60)
 
 
@@ -166,7 +166,7 @@ def test_a_ready_does_not_cut_the_drain_of_a_reboot_short(lab: Lab) -> None:
     with Connections(lab.plan, 60, ports=(PORT_BY_ADDRESS,)) as connections, ThreadPoolExecutor() as pool:
         before, rebooted = connections.tally(), pool.submit(lab.power, "node2", Power.REBOOT)
         Farm(lab).wait("node2 leaves", leaves)
-        assert "leaves all the same" in lab.server("node1").run(["farmctl", "ready", "node2"]).stderr
+        assert "leaves all the same" in lab.server("node1").run(["farmctl", "undrain", "node2"]).stderr
         Farm(lab).wait("node2 leaves again", leaves)
         assert connections.tally().since(before).lost_except("") == 0
     rebooted.result()
@@ -177,7 +177,7 @@ def test_a_ready_does_not_cut_the_drain_of_a_reboot_short(lab: Lab) -> None:
 def test_a_lost_server_is_replaced_and_stays_out(lab: Lab) -> None:
     lab.power("node3", Power.CUT)
     Farm(lab).wait_serving(NODES[:2], seconds=60)
-    line = re.search(r"farmctl join \S+ \S+", ctl(lab, "node1", "replace", "node3"))
+    line = re.search(r"farmctl join \S+ \S+", ctl(lab, "node1", "node", "replace", "node3"))
     assert line is not None
     lab.power("node3", Power.ON)  # With its old files it must not get in again.
     time.sleep(5)
@@ -222,7 +222,7 @@ def test_a_removal_reports_its_steps_and_the_server_is_refused(lab: Lab) -> None
 
 
 def test_a_cluster_that_lost_all_servers_comes_back_from_its_backup(lab: Lab) -> None:
-    ctl(lab, "node1", "backup", "/var/tmp/saved")
+    ctl(lab, "node1", "cluster", "backup", "/var/tmp/saved")
     saved = lab.server("node1").path("/var/tmp/saved").read_bytes()
     for node in NODES[:2]:
         wipe(lab, node)
@@ -230,6 +230,6 @@ def test_a_cluster_that_lost_all_servers_comes_back_from_its_backup(lab: Lab) ->
 
     for node in NODES[:2]:
         lab.server(node).path("/var/tmp/saved").write_bytes(saved)
-        assert "is back in the cluster" in ctl(lab, node, "restore", "/var/tmp/saved")
+        assert "is back in the cluster" in ctl(lab, node, "cluster", "restore", "/var/tmp/saved")
 
     Farm(lab).wait_serving(NODES[:2], seconds=120)

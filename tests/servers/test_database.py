@@ -98,7 +98,7 @@ def test_programs_on_all_servers_reach_it_wherever_it_runs(lab: Lab) -> None:
 
     first = primary(lab)
     Farm(lab).wait("programs on all servers reach it", all_reach_one)
-    database.must(lab, first, "farmctl", "module", "swap", "db")
+    database.must(lab, first, "farmctl", "switchover", "db")
     in_order(lab, other(first))
     Farm(lab).wait("programs on all servers reach it there", all_reach_one)
 
@@ -115,7 +115,7 @@ def test_the_third_server_shows_the_database_and_a_standby_that_is_stopped(lab: 
     here = primary(lab)
     there = other(here)
     shows(f"db {here} mirror PRIMARY Ready", f"db {there} mirror STANDBY Ready")
-    assert f"farmctl --node {here} switchover db" in lab.server("node3").run(["farmctl", "module", "swap", "db"]).stderr
+    assert f"farmctl --node {here} switchover db" in lab.server("node3").run(["farmctl", "switchover", "db"]).stderr
     database.must(lab, there, "farmctl", "module", "stop", "db")
     shows("NOT HEALTHY", f"db is stopped on {there}, so it would not take over")
     database.must(lab, there, "farmctl", "module", "start", "db")
@@ -125,7 +125,7 @@ def test_the_third_server_shows_the_database_and_a_standby_that_is_stopped(lab: 
 @mishap
 def test_a_swap_to_a_server_where_it_cannot_start_fails_and_says_why(lab: Lab) -> None:
     here = primary(lab)
-    there, unit, swap = other(here), "postgresql@15-main", ["farmctl", "module", "swap", "db", "--wait", "180"]
+    there, unit, swap = other(here), "postgresql@15-main", ["farmctl", "switchover", "db", "--wait", "180"]
     in_order(lab, here)
 
     database.must(lab, there, "systemctl", "mask", unit)
@@ -149,7 +149,7 @@ def test_a_drill_tells_the_pause_that_clients_outside_have(lab: Lab, tmp_path: P
     in_order(lab, primary(lab))
     with committing_clients(lab, tmp_path) as commits:
         began_ns = time.monotonic_ns()
-        said = database.must(lab, "node3", "farmctl", "--json", "drill", "db", "--yes")
+        said = database.must(lab, "node3", "farmctl", "--json", "module", "drill", "db", "--yes")
         goes_on(lab, commits)
         first_ns, last_ns = commits.pause_ns(began_ns)
     # On a busy machine a first commit takes much longer than the drill's question.
@@ -165,7 +165,7 @@ def test_a_drill_brings_the_database_back_from_behind_a_firewall(lab: Lab, tmp_p
     with committing_clients(lab, tmp_path) as commits:
         database.must(lab, other(here), "nft", wall)
         try:
-            failed = lab.server(here).run(["farmctl", "drill", "db", "--yes"])
+            failed = lab.server(here).run(["farmctl", "module", "drill", "db", "--yes"])
             assert failed.returncode == ExitCode.FAILED
             said = " ".join(failed.stderr.split())
             assert f"See the firewall of {other(here)}. The drill has moved it back to {here}" in said

@@ -107,7 +107,7 @@ def choose(lab: Lab, vote: str) -> str:
     (arbiter, before), _ = replicas(lab)
     if arbiter != ARBITERS[vote]:
         assert arbiter != ARBITERS["witness"], "a witness stays"
-        must(lab, "node1", "farmctl", "third-vote", STORES.get(vote, "none"))
+        must(lab, "node1", "farmctl", "cluster", "tiebreaker", STORES.get(vote, "none"))
         if vote == "witness":
             invitation = json.loads(must(lab, "node1", "farmctl", "--json", "invite"))["data"]
             must(lab, WITNESS, "farmctl", "join", "--witness", invitation["address"], invitation["token"])
@@ -198,7 +198,7 @@ def test_without_a_tiebreaker_the_secondary_says_what_a_person_must_decide(
         wait_said(lab, other(node), why, "written alone is lost", step)
         stays_out(lab, other(node))
         if harm is without_power:
-            must(lab, other(node), "farmctl", "module", "prim", "db")
+            must(lab, other(node), "farmctl", "node", "promote", "db")
             go_on(lab, told)
 
 
@@ -211,7 +211,7 @@ def test_without_a_tiebreaker_a_blocked_port_leads_to_no_second_primary(lab: Lab
         netns.nft(namespace, f"table inet blocked {{ chain in {{ {rules} }}; }}")
         try:
             wait_said(lab, other(node), "does not reach TCP port 7800", "farmctl node firewall --open")
-            refused = lab.server(other(node)).run(["farmctl", "module", "prim", "db", "--accept", "stale"])
+            refused = lab.server(other(node)).run(["farmctl", "node", "promote", "db", "--accept", "stale"])
             assert (refused.returncode, f"it runs on {node}" in refused.stderr) == (ExitCode.REFUSED, True)
             go_on(lab, told)
         finally:
@@ -267,7 +267,7 @@ def test_a_manual_takeover_waits_for_a_person(lab: Lab, tmp_path: Path) -> None:
                 lab, other(node), f"{node} was primary last, and the module has takeover", "farmctl node promote db"
             )
             stays_out(lab, other(node))
-            must(lab, other(node), "farmctl", "module", "prim", "db")
+            must(lab, other(node), "farmctl", "node", "promote", "db")
             go_on(lab, told)
 
 
@@ -302,12 +302,12 @@ def test_an_old_replica_serves_only_when_a_person_accepts_the_loss(lab: Lab) -> 
         get_power(lab, old)
         wait_said(lab, old, "would be lost", "run `farmctl recover`")
         Farm(lab).wait("it has a lease", lambda: Farm(lab).status(old)["lease"]["valid"])
-        refused = lab.server(old).run(["farmctl", "module", "prim", "db"])
+        refused = lab.server(old).run(["farmctl", "node", "promote", "db"])
         assert refused.returncode == ExitCode.REFUSED
         for words in ("this replica is stale", "would be lost", f"Start {newest} instead", "--accept stale"):
             assert words in " ".join(refused.stderr.split())
         stays_out(lab, old)
-        must(lab, old, "farmctl", "module", "prim", "db", "--accept", "stale")
+        must(lab, old, "farmctl", "node", "promote", "db", "--accept", "stale")
         assert counted()[1] == on_both
 
     wait_said(lab, newest, "[split-brain]")

@@ -72,7 +72,7 @@ def test_what_a_child_writes_elsewhere_is_a_warning_until_it_is_declared_local(l
     assert problem["values"]["options"] == "--add-directory /srv/export"
     assert "/srv/export" in must(lab, "node2", "farmctl", "status", "--wait")
     for options in (["--yes"], ["--standby"]):
-        drill = lab.server("node2").run(["farmctl", "drill", "db", *options])
+        drill = lab.server("node2").run(["farmctl", "module", "drill", "db", *options])
         assert (bool(drill.returncode), "/srv/export" in drill.stdout + drill.stderr) == (True, True), drill
     must(lab, "node1", "sed", "-i", '1i local = ["/srv/export"]', "/etc/farmd/modules/db/module.toml")
     must(lab, "node1", "farmctl", "apply")
@@ -84,7 +84,7 @@ def test_a_sandboxed_service_is_watched_too(lab: Lab) -> None:
     unit += "printf '[Service]\\nReadWritePaths=/srv/dumps\\n' >/etc/systemd/system/redis-server.service.d/own.conf; "
     must(lab, "node1", "sh", "-ec", f"{unit} systemctl daemon-reload")
     # The unit's drop-in is a setting, and the standby lacks it.
-    assert lab.server("node2").run(["farmctl", "drill", "redis", "--standby"]).returncode
+    assert lab.server("node2").run(["farmctl", "module", "drill", "redis", "--standby"]).returncode
     assert_all_fail(lab, "redis", "own.conf")
     must(lab, "node2", "sh", "-ec", f"{unit} systemctl daemon-reload")
     must(lab, "node1", "sh", "-c", "echo 'enable-protected-configs yes' >>/etc/redis/redis.conf")
@@ -96,7 +96,7 @@ def test_a_sandboxed_service_is_watched_too(lab: Lab) -> None:
     assert problem["values"]["options"] == "--add-directory /srv/dumps"
     assert redis(lab, "config set dir /var/lib/redis") == "OK"
     must(lab, "node1", "sh", "-c", "rm /srv/dumps/*")
-    must(lab, "node1", "farmctl", "drill", "redis", "--standby")
+    must(lab, "node1", "farmctl", "module", "drill", "redis", "--standby")
     wait_healthy(lab)
 
 

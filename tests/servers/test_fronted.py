@@ -76,7 +76,7 @@ def test_clients_of_pgbouncer_see_no_error_in_a_swap(make_servers: MakeServers, 
     with committing_clients(lab, tmp_path, f"{POOL}:6432") as commits:
         for _ in range(SWAPS):
             node, began_ns = database.primary(lab), time.monotonic_ns()
-            must(lab, node, "farmctl", "module", "swap", "db")
+            must(lab, node, "farmctl", "switchover", "db")
             pauses_s.append(pause_s(lab, commits, other(node), began_ns))
             say(f"swap to {other(node)}: {pauses_s[-1]:.2f} s without a commit")
 
@@ -104,7 +104,7 @@ def test_haproxy_follows_the_primary(lab: Lab, tmp_path: Path) -> None:
     wait_health(lab, [200, 503, 503])
     with committing_clients(lab, tmp_path) as commits, watching_health(lab) as said_yes:
         began_ns = time.monotonic_ns()
-        must(lab, "node1", "farmctl", "module", "swap", "db")
+        must(lab, "node1", "farmctl", "switchover", "db")
         say(f"swap: {pause_s(lab, commits, 'node2', began_ns):.2f} s without a commit")
         wait_health(lab, [503, 200, 503])
         wait_health(lab, [200, 503, 503], "/health/module/db/secondary")

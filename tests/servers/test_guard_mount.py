@@ -63,7 +63,7 @@ def test_a_database_that_starts_at_boot_finds_the_guard_mount(make_servers: Make
     wait_for(lab, "node2", "test", "-e", "/var/lib/farmd/mirrors/db/copy/PG_VERSION")
     assert must(lab, "node2", "sh", "-ec", LISTING) == before
 
-    must(lab, "node2", "farmctl", "mirror", "promote", "db")
+    must(lab, "node2", "farmctl", "node", "promote", "db")
     must(lab, "node2", "systemctl", "start", UNIT)
     assert psql(lab, "node2", "SELECT count(DISTINCT n) FROM t") == "3000\n"
 
@@ -88,7 +88,7 @@ def test_a_database_that_starts_at_boot_finds_the_guard_mount(make_servers: Make
     must(lab, "node2", "farmctl", "mirror", "start", "db")
     for node in PAIR:
         wait_for(lab, node, "sh", "-c", "farmctl mirror status | grep 'in both replicas.*Find out where'")
-    assert lab.server("node1").run(["farmctl", "mirror", "promote", "db"]).returncode == 8
-    must(lab, "node2", "farmctl", "mirror", "promote", "db", "--accept", "stale")
+    assert lab.server("node1").run(["farmctl", "node", "promote", "db"]).returncode == 8
+    must(lab, "node2", "farmctl", "node", "promote", "db", "--accept", "stale")
     must(lab, "node2", "systemctl", "start", UNIT)
     assert psql(lab, "node2", "SELECT min(n) FROM t") == "-1\n"

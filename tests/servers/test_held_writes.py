@@ -44,7 +44,7 @@ def lab(module_servers: MakeServers, package: Path, tmp_path_factory: pytest.Tem
     lab = module_servers(len(PAIR), clients=1)
     with etcd_runs(lab, tmp_path_factory.mktemp("etcd")):
         form_farm(lab, package)
-        must(lab, "node1", "farmctl", "tiebreaker", ETCD)
+        must(lab, "node1", "farmctl", "cluster", "tiebreaker", ETCD)
         resync = must(lab, "node1", "find", "/usr/lib/farmd", "-path", "*/replication/resync.py").strip()
         with lab.server("node1").path(resync).open("a") as code:
             code.write(SLOW_LAST_PASS)

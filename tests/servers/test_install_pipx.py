@@ -55,7 +55,7 @@ def test_installing_again_restarts_farmd_and_leaves_its_engine(lab: Lab) -> None
         return must(lab, "node1", "systemctl show --value --property=MainPID farmd farm-engine").split()
 
     before = pids()
-    must(lab, "node1", f"{FARMCTL} install")
+    must(lab, "node1", f"{FARMCTL} node install")
 
     assert [old == new for old, new in zip(before, pids(), strict=True)] == [False, True]
     assert_served_by(lab, NODES)
@@ -73,7 +73,7 @@ def test_the_package_takes_the_place_of_the_replica(lab: Lab, package: Path) -> 
 
     assert_served_by(lab, NODES)
     assert must(lab, "node1", "dpkg --verify farmd") == ""
-    assert "apt-get remove farmd" in lab.server("node1").run(["sh", "-c", f"{FARMCTL} uninstall"]).stderr
+    assert "apt-get remove farmd" in lab.server("node1").run(["sh", "-c", f"{FARMCTL} node uninstall"]).stderr
 
 
 def test_one_command_hands_over_and_removes_all(lab: Lab) -> None:

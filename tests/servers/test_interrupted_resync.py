@@ -31,15 +31,15 @@ def test_no_story_reports_a_takeover_and_a_forced_promotion_serves_all_old_rows(
         return lab.api("node2").mirror("db").data
 
     def story():
-        return must(lab, "node2", "farmctl", "story", "last").splitlines()[0]
+        return must(lab, "node2", "farmctl", "why", "last").splitlines()[0]
 
     wait("the resync changes the replica", lambda: "is kept" in standby()["why"], seconds=120)
     lose_power(lab, "node1")
     wait("the standby is alone", lambda: standby()["has_snapshot"], seconds=60)
     wait("the story tells the outage", lambda: re.search("nobody served .*db|could not take db", story()), seconds=60)
-    assert not re.search("moved to node2|node2.* took its clients", must(lab, "node2", "farmctl", "story"))
+    assert not re.search("moved to node2|node2.* took its clients", must(lab, "node2", "farmctl", "why"))
 
-    must(lab, "node2", "farmctl", "promote", "db", "--accept", "stale")
+    must(lab, "node2", "farmctl", "node", "promote", "db", "--accept", "stale")
 
     wait("the VIP answers", lambda: sql(lab, "SELECT 1") == "1\n", seconds=60)
     assert sql(lab, "SELECT count(*), sum(n), to_regclass('new') FROM old") == "1000|500500|\n"

@@ -58,7 +58,7 @@ def test_the_new_version_has_all_rows_and_fails_over(make_servers: MakeServers, 
     sql(lab, "CREATE TABLE t (client int, n int); CREATE TABLE old AS SELECT generate_series(1, 100)")
     open_redis(lab, "valkey")
     add_module(lab, "redis", "valkey", "")
-    must(lab, "node1", "farmctl", "drill", "valkey", "--standby")
+    must(lab, "node1", "farmctl", "module", "drill", "valkey", "--standby")
 
     for node in PAIR:
         follow(lab, node, "pg_dropcluster --stop 17")

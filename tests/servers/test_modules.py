@@ -64,7 +64,7 @@ def said(lab: Lab, *command: str) -> str:
 
 def wait_log(lab: Lab, module: str, text: str, seconds: float = 60) -> str:
     deadline = time.monotonic() + seconds
-    while text not in (log := said(lab, "module", "log", module)):
+    while text not in (log := said(lab, "events", module)):
         assert time.monotonic() < deadline, log
         time.sleep(0.5)
     return log
@@ -103,7 +103,7 @@ def test_a_mistyped_service_is_refused_and_nginx_serves_on(lab: Lab) -> None:
     text = file.read_text()
     file.write_text(text.replace('["nginx"]', '["ngnix"]'))
     try:
-        assert "farmd stops the service nginx" in said(lab, "diff")
+        assert "farmd stops the service nginx" in said(lab, "apply", "--dry-run")
         for verb in ("apply", "reload"):
             assert 'knows no service "ngnix"' in server.run(["farmctl", verb]).stderr
     finally:
@@ -136,7 +136,7 @@ def test_a_check_that_is_a_script_may_do_what_root_may(lab: Lab) -> None:
 
     said(lab, "module", "add", "/srv/looked")
 
-    Farm(lab).wait("the check is good", lambda: "secret" in said(lab, "module", "show", "looked"))
+    Farm(lab).wait("the check is good", lambda: "secret" in said(lab, "status", "looked"))
 
 
 def test_a_unit_has_its_own_settings_again_when_its_module_no_longer_gives_it_any(lab: Lab) -> None:

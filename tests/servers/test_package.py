@@ -113,7 +113,7 @@ def test_a_reboot_does_not_bring_in_an_edit_that_a_reload_refuses(lab: Lab, typo
     server = lab.server("node1")
     Farm(lab).wait_serving(NODES, seconds=120)
     server.run(["sh", "-c", "cat > /etc/farmd/farm.toml"], text=typo)
-    assert server.run(["farmctl", "leave", "--within", "0"]).returncode == 0  # As every shutdown does.
+    assert server.run(["farmctl", "node", "leave", "--within", "0"]).returncode == 0  # As every shutdown does.
     server.reboot()
 
     Farm(lab).wait_serving(NODES, seconds=120)

@@ -61,6 +61,6 @@ def test_the_ready_module_finds_it_and_moves_it(make_servers: MakeServers, packa
 
     wait_state(lab, "node1", "PRIM (Ready)", name="postgresql")
     wait_state(lab, "node2", "SECOND (Ready)", name="postgresql")
-    ctl(lab, "node1", "module", "swap", "postgresql")
+    ctl(lab, "node1", "switchover", "postgresql")
     wait_serving(lab, "postgresql", "node2", seconds=120)
     assert sh(lab, "node2", f"{_PSQL} -c 'TABLE kept'") == "42\n"

@@ -61,7 +61,7 @@ def swap_there_and_back(lab: Lab, commits: database.Commits) -> None:
     """node1's agent starts children of the installed code, and is itself replaced once it is an up-to-date standby."""
     outdated = agents(lab)[0]
     for node in PAIR:
-        ctl(lab, node, "module", "swap", "db")
+        ctl(lab, node, "switchover", "db")
         Farm(lab).wait("node1 has another agent", lambda: agents(lab)[0] not in (outdated, "0\n"), seconds=90)
         wait_healthy(lab)
         in_order(lab, other(node))
@@ -74,7 +74,7 @@ def test_a_backup_of_the_previous_release_restores(make_servers: MakeServers, pa
     for node in NODES:
         lab.server(node).run(["ip", "route", "add", "default", "via", str(GATEWAY)])
         lab.server(node).path("/var/tmp/backup").write_bytes((recorded / "backup.json").read_bytes())
-        ctl(lab, node, "restore", "/var/tmp/backup")
+        ctl(lab, node, "cluster", "restore", "/var/tmp/backup")
 
     Farm(lab).wait_serving(NODES, seconds=180)
     assert lab.api("node3").status().data["pairs"] == {"db": PAIR}
@@ -92,7 +92,7 @@ def test_either_version_changes_the_configuration_of_both_and_orders_the_other(l
             for each in NODES:
                 assert vip in lab.server(each).run(["ip", "address", "show", "lo"]).stdout
             ctl(lab, node, "drain", "--no-wait", there)
-            ctl(lab, node, "ready", there)
+            ctl(lab, node, "undrain", there)
             assert json.loads(ctl(lab, node, "--node", there, "--json", "status"))["node"] == there
         wait_healthy(lab)
 

@@ -159,7 +159,7 @@ def test_firewalls_are_opened_for_the_nodes_and_the_named_client_only(make_serve
         )
         assert {source.removesuffix("/32") for source in sources} == allowed - {str(own_addresses(lab, node)[0])}
         assert json.loads(sh(lab, node, "farmctl node firewall --json 2>/dev/null"))["data"]["closed"] == []
-    must(lab, "node1", "farmctl", "drill", "redis", "--standby")
+    must(lab, "node1", "farmctl", "module", "drill", "redis", "--standby")
     must(lab, "node1", "farmctl", "switchover", "redis")
     Farm(lab).wait("the client is answered", lambda: lab.exec("client1", ping).stdout == "PONG\n", seconds=120)
     assert must(lab, "node3", *ping) == "PONG\n"

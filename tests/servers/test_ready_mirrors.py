@@ -191,7 +191,7 @@ def test_a_client_that_misses_the_end_of_a_container_is_woken(lab: Lab) -> None:
 
 
 def test_a_standby_of_mariadb_answers(lab: Lab) -> None:
-    assert "databases" in must(lab, primaries(lab)["mariadb"], "farmctl", "drill", "mariadb", "--standby")
+    assert "databases" in must(lab, primaries(lab)["mariadb"], "farmctl", "module", "drill", "mariadb", "--standby")
 
 
 def test_only_the_database_that_syncs_its_commits_has_barrier(lab: Lab) -> None:
@@ -251,7 +251,7 @@ def gather(lab: Lab, node: str) -> None:
     """Hand over to this node what the other one has."""
     for name, primary in primaries(lab).items():
         if primary != node:
-            must(lab, primary, "farmctl", "module", "swap", name)
+            must(lab, primary, "farmctl", "switchover", name)
     assert primaries(lab) == dict.fromkeys(UNITS, node)
 
 

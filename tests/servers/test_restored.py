@@ -135,7 +135,7 @@ def test_a_module_goes_back_to_the_moment_of_a_snapshot(make_servers: MakeServer
     server, earlier = lab.server(restored), _counted(lab)[0]
     _take_snapshot(lab, restored)
     # farmd may be starting anew after a long freeze.
-    Farm(lab).wait("it swaps", lambda: not server.run(["farmctl", "module", "swap", "db"]).returncode, seconds=180)
+    Farm(lab).wait("it swaps", lambda: not server.run(["farmctl", "switchover", "db"]).returncode, seconds=180)
     wait_state(lab, newer, "PRIM (Ready)")
     later, _ = _counted(lab)
 

@@ -166,7 +166,7 @@ def protect(lab: Lab, package: str, *macros: str) -> None:
     name = Path(package).stem
     for node in PAIR:
         wait_listed(lab, node, name, "WAIT")
-    order = ["farmctl", "module", "prim", name, "--accept", "first"]  # Refused while the mirror is being started.
+    order = ["farmctl", "node", "promote", name, "--accept", "first"]  # Refused while the mirror is being started.
     Farm(lab).wait(f"{name} begins", lambda: lab.server("node1").run(order).returncode == 0, seconds=60)
     wait_listed(lab, "node1", name, "PRIM  ")
     wait_listed(lab, "node2", name, "SECOND  Ready")
@@ -177,7 +177,7 @@ def test_a_farm_package_serves_restarts_and_gives_its_clients_away(lab: Lab) -> 
     package = bring(lab, "apache_farm", text, "both", "start", "stop")
     add(lab, package, f"VIRTUAL_IP={VIP}", f"APACHE_PORT={APACHE}", "SERVICES=apache2")
     wait_serving(lab, "apache_farm", *PAIR)
-    assert "starts apache2" in ctl(lab, "node1", "module", "log", "apache_farm")
+    assert "starts apache2" in ctl(lab, "node1", "events", "apache_farm")
 
     with Newcomers(lab.plan, 0.01, APACHE, ipv6=False) as clients:
         Farm(lab).wait("a client is answered", lambda: any(one.node for one in clients.since(0)))
@@ -203,7 +203,7 @@ def test_a_database_is_started_again_and_handed_over(lab: Lab, one: Database) ->
     wait_restarted(lab, one.name)
     wait_answer(lab, one)
 
-    ctl(lab, "node1", "module", "swap", one.name)
+    ctl(lab, "node1", "switchover", one.name)
     wait_listed(lab, "node2", one.name, "PRIM  ")
     wait_answer(lab, one)
     wait_listed(lab, "node1", one.name, "SECOND  Ready")
@@ -222,11 +222,11 @@ def test_a_machine_is_started_again_and_handed_over(lab: Lab) -> None:
     wait_restarted(lab, "kvm")
 
     before = counted(lab, "node1")
-    ctl(lab, "node1", "module", "swap", "kvm")
+    ctl(lab, "node1", "switchover", "kvm")
     Farm(lab).wait("it goes on", lambda: counted(lab, "node2") > before, seconds=120)
     assert counted(lab, "node1") == 0
     wait_listed(lab, "node1", "kvm", "SECOND  Ready")
-    ctl(lab, "node2", "module", "swap", "kvm")
+    ctl(lab, "node2", "switchover", "kvm")
     wait_listed(lab, "node2", "kvm", "SECOND  Ready")
 
 
@@ -254,7 +254,7 @@ def test_a_server_that_was_cut_off_ends_its_databases_and_follows_again(lab: Lab
 
 
 def wait_restarted(lab: Lab, name: str) -> None:
-    Farm(lab).wait("it restarts", lambda: "restart" in ctl(lab, "node1", "module", "log", name), seconds=120)
+    Farm(lab).wait("it restarts", lambda: "restart" in ctl(lab, "node1", "events", name), seconds=120)
     database.wait_state(lab, "node1", "PRIM (Ready)", name=name)
 
 

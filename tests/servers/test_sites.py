@@ -87,7 +87,7 @@ def test_after_the_log_has_moved_status_and_canary_say_that_they_see_no_statuses
 def test_adding_again_brings_the_new_log_and_a_new_sites_root(site, crowd):
     site.write("node1", {"/srv/blog/index.html": "blog\n", "/etc/nginx/conf.d/weblog.conf": BLOG})
     site.run("node1", f"farmctl sync; {ADD_MODULE} --yes")
-    site.farm.wait("the root is published", lambda: "blog" in site.run("node1", "farmctl sync status"), seconds=60)
+    site.farm.wait("the root is published", lambda: "blog" in site.run("node1", "farmctl status --verbose"), seconds=60)
     site.run("node1", "farmctl sync")
     site.wait_healthy()
 

@@ -88,7 +88,7 @@ def test_a_drill_uses_every_database_and_a_failed_one_refuses_a_switchover(lab):
         assert (bool(status), "database my shop" in said, "hstore" in said) == (True, True, True), said
 
     sh(lab, "node2", f"mv /var/tmp/hstore.so {library}")
-    assert "databases: 3, tables: 2, rows: 1000" in must(lab, "node1", "farmctl", "drill", "db", "--standby")
+    assert "databases: 3, tables: 2, rows: 1000" in must(lab, "node1", "farmctl", "module", "drill", "db", "--standby")
 
 
 def test_one_export_is_a_warning_that_stops_neither_a_drain_nor_a_switchover(lab):

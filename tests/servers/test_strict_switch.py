@@ -73,7 +73,7 @@ def test_a_join_and_drains_reset_no_connection(lab: Lab) -> None:
         assert answers(lab) == {"node3"}
         farm.wait("every connection is answered", lambda: connections.unanswered_since(drained_s) == 0)
         for node in NODES[:2]:
-            ctl(lab, node, "ready", node)
+            ctl(lab, node, "undrain", node)
         farm.wait_serving(NODES)
         ready_s = time.monotonic()
         farm.wait("every connection is answered", lambda: connections.unanswered_since(ready_s) == 0)

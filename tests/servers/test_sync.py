@@ -123,7 +123,7 @@ def logs(lab, folder):
     print((folder / "pebble.log").read_text()[-1500:])  # pytest shows this after a failure.
     for node in NODES:
         with suppress(FarmError):
-            look = "farmctl status; farmctl sync status; journalctl -n 60 -o cat -u farmd -u farm-sync -u certbot"
+            look = "farmctl status; farmctl status --verbose; journalctl -n 60 -o cat -u farmd -u farm-sync -u certbot"
             print(node, lab.server(node).run(["sh", "-c", look]).stdout)
 
 
@@ -286,7 +286,7 @@ def test_twenty_publications_and_a_power_cut_under_wrk_give_no_failure_and_no_mi
             with under_wrk(address_of(lab, "node2"), "node2"):
                 publish(range(13, 21), "node2")
 
-    assert "not published" not in must(lab, "node1", "farmctl sync status")
+    assert "not published" not in must(lab, "node1", "farmctl status --verbose")
 
 
 @pytest.mark.usefixtures("logs", "site")
@@ -319,7 +319,7 @@ def test_versions_pass_both_ways_beside_a_release_without_packs(make_servers, pa
     for node, other in (NODES, NODES[::-1]):
         must(lab, node, f"echo {node} > /srv/page; farmctl sync")
         assert must(lab, other, "cat /srv/page").strip() == node
-    must(lab, "node1", "farmctl sync rollback 1")
+    must(lab, "node1", "farmctl rollback release 1")
 
     assert [must(lab, node, "cat /srv/page").strip() for node in NODES] == ["1", "1"]
     assert_served_by(lab, NODES)

@@ -31,7 +31,7 @@ def lab(module_servers: MakeServers, package: Path, tmp_path_factory: pytest.Tem
     lab = module_servers(len(PAIR), clients=1)
     with etcd_runs(lab, tmp_path_factory.mktemp("etcd")):
         form_farm(lab, package)
-        must(lab, "node1", "farmctl", "third-vote", ETCD)
+        must(lab, "node1", "farmctl", "cluster", "tiebreaker", ETCD)
         for name, port in PORTS.items():
             add_counter(lab, name, port)
         yield lab
@@ -45,7 +45,7 @@ def crossed(lab: Lab) -> Lab:
     for name, node in HOME.items():
         wait_in_sync(lab, name)
         if lab.api(node).module(name).data["state"] != "PRIM":
-            must(lab, PAIR[1 - PAIR.index(node)], "farmctl", "module", "swap", name)
+            must(lab, PAIR[1 - PAIR.index(node)], "farmctl", "switchover", name)
         wait_listed(lab, node, name, "PRIM  ")
         wait_in_sync(lab, name)
     return lab

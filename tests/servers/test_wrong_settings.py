@@ -41,7 +41,7 @@ def test_only_settings_that_would_fail_a_start_refuse_a_swap(lab: Lab) -> None:
     for file, line, named in _ERRORS:
         append(lab, file, line)
         server.run(["systemctl", "reload", _UNIT])
-        for order, word in (("module swap db", named), ("status", named), ("drill db --standby", "FATAL")):
+        for order, word in (("switchover db", named), ("status", named), ("drill db --standby", "FATAL")):
             done = server.run(["farmctl", *order.split()])
             said = " ".join((done.stdout + done.stderr).split())
             assert (done.returncode != 0, word in said, file in said) == (order != "status", True, True), said
@@ -51,8 +51,8 @@ def test_only_settings_that_would_fail_a_start_refuse_a_swap(lab: Lab) -> None:
     append(lab, "pg_hba.conf", "hostssl all all 10.0.0.0/8 trust")
     append(lab, "postgresql.conf", "shared_buffers = 64MB")
     must(lab, "node1", "systemctl", "reload", _UNIT)
-    assert "databases" in must(lab, "node1", "farmctl", "drill", "db", "--standby")
-    must(lab, "node1", "farmctl", "module", "swap", "db")
+    assert "databases" in must(lab, "node1", "farmctl", "module", "drill", "db", "--standby")
+    must(lab, "node1", "farmctl", "switchover", "db")
     wait_listed(lab, "node2", "db", "PRIM  ")
     wait_listed(lab, "node1", "db", "SECOND  Ready")
 
@@ -69,7 +69,7 @@ def test_status_names_a_typo_in_module_toml_and_a_stopped_module(lab: Lab) -> No
         must(lab, node, "farmctl", "module", "stop", "db")
     for node in (other(here), here):
         wait_said(lab, node, "NOT HEALTHY: service db is stopped on all its nodes", "farmctl module start db`")
-        assert "module start db" in lab.server(node).run(["farmctl", "module", "prim", "db"]).stderr
+        assert "module start db" in lab.server(node).run(["farmctl", "node", "promote", "db"]).stderr
     for node in (here, other(here)):
         must(lab, node, "farmctl", "module", "start", "db")
     must(lab, here, "farmctl", "status", "--wait")

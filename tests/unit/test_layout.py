@@ -39,7 +39,6 @@ _BELOW_MODULES = _RUNTIME | {"daemon.changes", "daemon.network", "daemon.mirrors
 
 MAY_IMPORT: dict[str, set[str]] = {
     "model": set(),
-    "model.errors": {"base"},  # Release a8d736c1 had the errors here.
     "base": {"model"},
     "traffic": {"model"},
     "findings": {"model", "base", "balancing", "traffic"},
@@ -72,7 +71,6 @@ MAY_IMPORT: dict[str, set[str]] = {
     "checks": COMMON | {"host", "apps", "compose", "libvirt"},
     "modules": COMMON | {"host", "checks", "libvirt"},
     "proxy": COMMON | {"host", "checks", "balancing", "apps", "uploads.names"},
-    "mirrord": {"registers"},  # An alias for release a8d736c1.
     "access": COMMON,
     "stories": COMMON,
     "metrics": COMMON | {"client"},
@@ -106,7 +104,6 @@ MAY_IMPORT: dict[str, set[str]] = {
 
 UNCALLED = {
     "check_invariants": "the simulators look into the shipped core with it",
-    **dict.fromkeys(("begin_deployment", "cancel_deployment", "begin_patch"), "released methods of the client"),
 }
 """Public functions without a caller in the product, and why they are there."""
 

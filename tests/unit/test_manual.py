@@ -89,19 +89,6 @@ def test_each_command_in_the_manual_is_listed_and_has_those_options() -> None:
     assert wrong == []
 
 
-def test_no_page_names_a_command_by_an_old_bare_word() -> None:
-    """Such as `rekey`, which is `cluster rekey`. `command_lines` sees only what begins with farmctl."""
-    commands = typer.main.get_command(build_app()).commands
-    old_words = {name for name, command in commands.items() if command.hidden}
-    old_words -= {"ready", "tiebreaker", "promote", "reload"}  # Also a state, a term, and actions of OCF agents.
-    for shape in (FarmFile, ModuleFile):
-        old_words -= {key for table in (None, *tables_of(shape)) for key in known_keys(table, shape)}
-    wrong = []
-    for page in set(WRITTEN) - {ROOT / "CHANGELOG.md"}:
-        wrong += [f"{page.name}: {word}" for word in re.findall(r"`([a-z-]+)`", page.read_text()) if word in old_words]
-    assert sorted(wrong) == []
-
-
 def test_each_key_in_the_manuals_examples_exists() -> None:
     shapes = (FarmFile, ModuleFile)
     known = {

@@ -147,12 +147,12 @@ def test_the_website_survives_a_power_cut_of_debian_13_which_comes_back_with_sel
 
 
 def test_selinux_allows_a_mirror_to_be_made(lab: GuestLab) -> None:
-    run(lab, "node1", f"{FARMCTL} tiebreaker {ETCD}")
+    run(lab, "node1", f"{FARMCTL} cluster tiebreaker {ETCD}")
     run(lab, "node2", f"mkdir {DATA}")
     run(lab, "node1", f"mkdir -p {DATA} notes/bin; cat >notes/module.toml", typed=MODULE)
     run(lab, "node1", "cat >notes/bin/start_prim; chmod +x notes/bin/start_prim", typed=START)
 
-    run(lab, "node1", f"{FARMCTL} module add ./notes; {FARMCTL} promote notes --accept first --wait {PATIENCE_S}")
+    run(lab, "node1", f"{FARMCTL} module add ./notes; {FARMCTL} node promote notes --accept first --wait {PATIENCE_S}")
 
     wait_ready(lab, "node1", "PRIM")
     wait_ready(lab, "node2", "SECOND")

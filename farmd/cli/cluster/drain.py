@@ -24,7 +24,6 @@ def drain(
     force: Annotated[bool, typer.Option("--force", help="Even if no other node would serve then")] = False,
     reason: Annotated[str | None, typer.Option("--reason", help="Why you do it; the events show it")] = None,
     wait: float = math.inf,
-    timeout: Annotated[float | None, typer.Option("--timeout", min=0, hidden=True)] = None,
 ) -> None:
     """Give NODE no new clients, and wait until it has none left.
 
@@ -45,10 +44,9 @@ def drain(
     Ctrl-C ends only the waiting; `farmctl undrain NODE` ends the drain. If no other node can serve any more, NODE gets
     clients again although it is drained.
     """
-    if timeout is None and 0 < wait < math.inf:  # --timeout is the released name for the limit.
-        timeout = wait
+    limit_s = wait if 0 < wait < math.inf else None
     steps = drain_node(
-        session, _node_or_local(session, name), force=force, reason=reason, waits=bool(wait), timeout_s=timeout
+        session, _node_or_local(session, name), force=force, reason=reason, waits=bool(wait), timeout_s=limit_s
     )
     session.follow(steps, stream=bool(wait))
 

@@ -61,16 +61,6 @@ def history(
 
 
 @verb(any_node=True)
-def releases(session: Session) -> None:
-    """List the versions of shared paths that this node can go back to."""
-    answer = session.client().sync_history()
-    entries = entries_of([], answer.data)
-    session.print_answer(
-        answer, _history_table(entries) if entries else "Nothing is published yet. `farmctl sync` does that."
-    )
-
-
-@verb(any_node=True)
 def rollback(
     session: Session,
     name: Annotated[

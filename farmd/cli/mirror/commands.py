@@ -21,16 +21,14 @@ from farmd.cli.mirror.directories import parse_directories
 from farmd.cli.mirror.render import (
     comparison_text,
     link_warnings,
-    mirror_summary,
     next_steps,
     progress_line,
     step_after_verify,
     warnings_of,
 )
-from farmd.cli.options import AcceptOption, EmptyOption, YesOption, confirm_accept_first, promotion_body
-from farmd.cli.output import print_note, say, say_json, warn
+from farmd.cli.options import confirm_accept_first, promotion_body
+from farmd.cli.output import warn
 from farmd.cli.session import Session, verb
-from farmd.compat.state_option import with_state
 from farmd.config.mirror.reader import MirrorConfig, as_text, check, load, mirror_names, parse_size
 from farmd.findings.catalogue.directories import GUARD_MOUNTS_FAILED
 from farmd.findings.catalogue.health import (
@@ -103,7 +101,6 @@ def keygen(
     session.emit("MirrorKeys", {"folders": [str(folder) for folder in folders]}, text)
 
 
-@with_state
 @verb()
 def create(
     session: Session,
@@ -112,7 +109,7 @@ def create(
         list[str],
         typer.Option("--directory", metavar="[NAME=]PATH", help="What to replicate; it must exist; repeatable"),
     ],
-    node: Annotated[int, typer.Option("--number", "--node", help="This node's number in the mirror: 1 or 2")],
+    number: Annotated[int, typer.Option("--number", help="This node's number in the mirror: 1 or 2")],
     listen: Annotated[str, typer.Option("--listen", metavar="HOST:PORT", help="This node's address")],
     peer: Annotated[str, typer.Option("--peer", metavar="HOST:PORT", help="The other node's address")],
     identity: Annotated[
@@ -146,7 +143,7 @@ def create(
     config = MirrorConfig(
         name=name,
         mirror=identity or secrets.token_hex(16),
-        node=node,
+        node=number,
         directories=parse_directories(directory, exclude or [], parse_size(image) if image else 0),
         listen=listen,
         peer=peer,
@@ -158,7 +155,6 @@ def create(
     session.print_answer(answer, f"mirror {name} is created. {next_steps(config, is_first=identity is None)}")
 
 
-@with_state
 @verb()
 def start(session: Session, name: MirrorArgument) -> None:
     """Run this node's part of the mirror from now on.
@@ -198,7 +194,6 @@ def cover(
         raise GUARD_MOUNTS_FAILED.error(cause="; ".join(failed))
 
 
-@with_state
 @verb()
 def remove(
     session: Session,
@@ -213,7 +208,6 @@ def remove(
     _send_mirror_command(session, name, "remove", {"force": True} if force else {})
 
 
-@with_state
 @verb()
 def stop(session: Session, name: MirrorArgument, force: ForceStopOption = False) -> None:
     """Stop this node's part of the mirror.
@@ -223,30 +217,6 @@ def stop(session: Session, name: MirrorArgument, force: ForceStopOption = False)
     stop if the primary would be unable to go on without it; --force overrules that.
     """
     _send_mirror_command(session, name, "stop", {"force": force})
-
-
-@with_state
-@verb()
-def status(
-    session: Session,
-    name: Annotated[str | None, typer.Argument(metavar="[NAME]")] = None,
-    check: Annotated[bool, typer.Option("--check", help="Exit 3 if a mirror is not ready for a failover")] = False,
-) -> None:
-    """Show who is primary, and whether both replicas are equal."""
-    client = session.patient(_COMMAND_S).client()
-    answer = client.mirror(name) if name else client.mirrors()
-    statuses: list[dict[str, Any]] = [answer.data] if name else answer.data["mirrors"]
-    warnings = [*answer.warnings, *(text for mirror in statuses for text in warnings_of(mirror))]
-    if session.json:
-        say_json(answer.raw | {"warnings": warnings})
-    else:
-        for mirror in statuses:
-            say(mirror_summary(mirror))
-        warn(warnings)
-        if not statuses:
-            print_note("farmctl: this node has no mirror")
-    if check:
-        require_ready(statuses)
 
 
 def require_ready(mirrors: list[dict[str, Any]]) -> None:
@@ -261,15 +231,7 @@ def require_ready(mirrors: list[dict[str, Any]]) -> None:
             raise kind.error(mirrors=affected)
 
 
-@with_state
-@verb()
-def promote(
-    session: Session,
-    name: MirrorArgument,
-    accept: AcceptOption = "nothing",
-    yes: YesOption = False,
-    force: EmptyOption = False,
-) -> None:
+def promote(session: Session, name: str, accept: str, *, yes: bool, force: bool) -> None:
     """Make this node primary, so that programs can use its directory."""
     confirm_accept_first(session, accept, f"mirror {name}", yes=yes)
     _send_mirror_command(session, name, "promote", promotion_body(accept, force=force))
@@ -286,16 +248,13 @@ def _warn_of_dead_mounts() -> None:
         warn([f"these programs still hold files of a mount that has ended: {programs}. {step}"])
 
 
-@with_state
 @verb()
 def demote(session: Session, name: MirrorArgument, force: ForceOption = False) -> None:
     """Stop being primary. Afterwards neither node is primary, and no program can use the directory."""
     _send_mirror_command(session, name, "demote", {"force": force})
 
 
-@with_state
-@verb(any_node=True)
-def swap(session: Session, name: MirrorArgument, force: ForceOption = False) -> None:
+def swap(session: Session, name: str, *, force: bool) -> None:
     """On the primary: make the other node primary instead."""
     client = session.patient(_COMMAND_S).client()
     warn(
@@ -311,7 +270,6 @@ def swap(session: Session, name: MirrorArgument, force: ForceOption = False) -> 
         raise MIRROR_SWITCHOVER_TIMED_OUT.error(mirror=name, cause=client.mirror(name).data.get("trouble", ""))
 
 
-@with_state
 @verb(any_node=True)
 def resync(
     session: Session,
@@ -387,7 +345,6 @@ def _wait_with_progress(session: Session, probe: Callable[[], bool], within_s: f
         _draw_progress(session, None)
 
 
-@with_state
 @verb(any_node=True)
 def verify(
     session: Session,
@@ -412,7 +369,6 @@ def verify(
         )
 
 
-@with_state
 @verb()
 def diff(session: Session, name: MirrorArgument) -> None:
     """Name the files that differ; estimate the time of a resync."""

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl module new|edit|undo|convert|package`: writing a module."""
+"""`farmctl module new|edit|convert|package`: writing a module."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ from farmd.cli.module.install import SetOption, SourceArgument, print_module_war
 from farmd.cli.options import ConfigOption, ModuleArgument
 from farmd.cli.output import print_note
 from farmd.cli.session import Session, verb
-from farmd.findings.catalogue.revisions import MODULE_EDIT_OVERTAKEN, MODULE_ROLLBACK_REVIVES_MIRROR
+from farmd.findings.catalogue.revisions import MODULE_EDIT_OVERTAKEN
 from farmd.findings.catalogue.tools import EDITOR_FAILED, EDITOR_MISSING
 from farmd.findings.catalogue.usage import NO_MODULE_FOLDER
-from farmd.operations.module_change import has_mirror, put_in_force, refuse_other_edits
+from farmd.operations.module_change import put_in_force, refuse_other_edits
 
 _EDITORS = ("sensible-editor", "nano", "vi")
 
@@ -93,21 +93,6 @@ def edit(
             session.follow(
                 put_in_force(session, config, f"the change of module {module} is in force", module, is_edit=True)
             )
-
-
-@verb()
-def undo(session: Session, module: ModuleArgument, config: ConfigOption = DEFAULT_CONFIG) -> None:
-    """Undo a module's last change, or bring a removed module back. A second undo undoes the first one."""
-    from farmd.config.module import store
-    from farmd.revisions.folder import earlier_module
-
-    refuse_other_edits(session, config, module)
-    with earlier_module(config, module) as before:
-        if has_mirror(before) and not (config.absolute().parent / "modules" / module).is_dir():
-            raise MODULE_ROLLBACK_REVIVES_MIRROR.error(module=module)
-        with store.undone_if_refused(config, module, "refused-undo"):  # Keep an earlier refused edit.
-            store.add(config, before, {}, module)
-            session.follow(put_in_force(session, config, f"module {module} is as it was before", module, is_edit=True))
 
 
 @verb()

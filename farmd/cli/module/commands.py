@@ -13,13 +13,10 @@ from farmd.base.errors import FarmError, NotFound
 from farmd.base.phrases import state_word
 from farmd.cli.operation import AbortOption, AttachOption, ResumeOption, steered
 from farmd.cli.options import (
-    AcceptOption,
     CheckTimeoutOption,
-    EmptyOption,
     LastNodeOption,
     ModuleArgument,
     WithinOption,
-    YesOption,
     confirm_accept_first,
     promotion_body,
 )
@@ -170,8 +167,7 @@ def boot(
     _send_module_command(session, module, f"boot-{policy}")
 
 
-@verb(any_node=True)
-def swap(session: Session, module: ModuleArgument, wait: float = 120) -> None:
+def swap(session: Session, module: str, wait: float) -> None:
     """On the primary: let the module's standby take over, and wait until the module is healthy there."""
     client = session.client()
     try:
@@ -212,15 +208,7 @@ def _peer_client(session: Session, data: ModuleData) -> Client | None:
     return peer_client
 
 
-@verb(any_node=True)
-def prim(
-    session: Session,
-    module: ModuleArgument,
-    accept: AcceptOption = "",
-    wait: float = 60,
-    yes: YesOption = False,
-    force: EmptyOption = False,
-) -> None:
+def prim(session: Session, module: str, accept: str, wait: float, *, yes: bool, force: bool) -> None:
     """Make this node the primary of a module."""
     confirm_accept_first(session, accept, f"module {module}", yes=yes)
     _send_module_command(
@@ -229,7 +217,7 @@ def prim(
 
 
 @verb(any_node=True)
-def waitstate(
+def wait(
     session: Session,
     module: ModuleArgument,
     wanted: Annotated[str, typer.Argument(metavar="STATE", help="STOP, WAIT, ALONE, UP, PRIMARY, STANDBY or Ready")],
@@ -299,10 +287,3 @@ def _send_module_command(
         if target != "STOP":
             require_started(jobs_data)
     session.print_answer(answer, answer.data["text"] if data is None else condition(data))
-
-
-@verb(any_node=True)
-def state(session: Session, module: ModuleArgument) -> None:
-    """Print a module's state on this node, such as `UP (Ready)`."""
-    answer = session.client().module(module)
-    session.print_answer(answer, f"{answer.data['state']} ({answer.data['readiness']})")

@@ -12,12 +12,11 @@ from typing import TYPE_CHECKING, Annotated, Any
 from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, Refused, TimedOut
 from farmd.base.phrases import duration
 from farmd.cli.module_text import checks_table, modules_table
-from farmd.cli.output import age, print_note, say, table, warn
+from farmd.cli.output import print_note, say, warn
 from farmd.cli.report.status_text import StatusText
 from farmd.cli.session import Session, names_in, verb, with_json_data
 from farmd.diagnosis import diagnose
 from farmd.findings.catalogue.health import CLUSTER_UNHEALTHY
-from farmd.operations.module_condition import fault_of
 from farmd.operations.progress import Polls, Progress, Steps
 
 if TYPE_CHECKING:
@@ -93,20 +92,6 @@ def status(
             cause=text.diagnosis.text,
             remedy=text.diagnosis.remedy,
         )
-
-
-@verb(any_node=True)
-def modules(session: Session, module: Annotated[str | None, typer.Argument(metavar="[MODULE]")] = None) -> None:
-    """Show this node's modules, or one with its checks."""
-    answer: Any = session.client().module(module) if module else session.client().modules()
-    rows = []
-    for data in [answer.data] if module else answer.data["modules"]:  # Scripts read these columns, and PRIM and SECOND.
-        cells = (data["name"], data["mode"], data["state"], data["readiness"], age(data["since"], answer.generated_at))
-        rows.append((*cells, "yes" if data["serving"] else "no", fault_of(data)))
-    text = table(("MODULE", "MODE", "STATE", "", "SINCE", "CLIENTS", "TROUBLE"), rows) if rows else ""
-    if module:
-        text += f"\n{checks_table(answer.data, session.style)}"
-    session.print_answer(answer, text.rstrip() or "This node has no modules. `farmctl module add` shows ready ones.")
 
 
 def _fetch_status(session: Session) -> StatusText:

@@ -56,24 +56,6 @@ def why(
 
 
 @verb(any_node=True)
-def story(session: Session, which: Annotated[str | None, typer.Argument(metavar="[ID|last|test]")] = None) -> None:
-    """Say why something failed over, or send a test message."""
-    if which == "test":
-        notify(session)
-    elif which in (None, "last"):
-        why(session, which)
-    else:
-        _print_story(session, which)
-
-
-@verb(any_node=True)
-def decisions(session: Session, module: str) -> None:
-    """Show why farmd stopped, restarted or moved a module on this node."""
-    answer = session.client().module(module)
-    session.print_answer(answer, _decisions_text(answer.data) or _NOTHING)
-
-
-@verb(any_node=True)
 def notify(session: Session) -> None:
     """Send a test message to the recipients of [notify] in farm.toml."""
     session.print_answer(session.client().test_story())

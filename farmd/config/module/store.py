@@ -126,14 +126,14 @@ def check_beside_others(config: FarmConfig, staged: Path) -> None:
 
 
 @contextmanager
-def undone_if_refused(farm_toml: Path, name: str, kept_as: str = _REFUSED) -> Iterator[None]:
+def undone_if_refused(farm_toml: Path, name: str) -> Iterator[None]:
     """Restore the previous files of the module `name` if farmd refuses the change that the `with` block makes.
 
-    Otherwise every later change would include the refused files, and be refused too. `kept_as` names the folder for the
-    refused files, beside the module's earlier versions.
+    Otherwise every later change would include the refused files, and be refused too. The refused files are kept
+    beside the module's earlier versions.
     """
     folder = farm_toml.absolute().parent / MODULES
-    current, refused = folder / name, folder / _OLD / name / kept_as
+    current, refused = folder / name, folder / _OLD / name / _REFUSED
     before = current.stat().st_ino if current.exists() else 0
     try:
         yield

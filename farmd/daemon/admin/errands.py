@@ -11,14 +11,13 @@ from starlette.requests import Request
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.admin.operations import Operations
 from farmd.daemon.runtime.controller import Controller
-from farmd.daemon.runtime.routes import ApiRoute, NoBody, Query
+from farmd.daemon.runtime.routes import ApiRoute, NoBody
 from farmd.findings.catalogue.admin import CANNOT_REMOVE_ITSELF, NO_SUCH_OPERATION
 from farmd.findings.catalogue.module_commands import NO_SUCH_MODULE
-from farmd.findings.catalogue.releases import NO_SUCH_DEPLOYMENT
 from farmd.host.launch import Launcher
-from farmd.model.answers import DeploymentData, Operation
-from farmd.model.operations import OperationRecord, RemovalOrder
-from farmd.model.rolling import DRAIN_S, ModuleRollOrder, ReleaseOrder
+from farmd.model.answers import Operation
+from farmd.model.operations import RemovalOrder
+from farmd.model.rolling import DRAIN_S, ModuleRollOrder
 from farmd.model.runtime.callers import AccessRole
 from farmd.operations.record import OperationLog
 
@@ -26,7 +25,7 @@ _ERRANDS = {"removal": "removal", "checkup": "checkup", "restart": "restart"}
 
 
 class ErrandRoutes(Controller):
-    """The API routes for deployments, the removal of a node, a rolling restart, and a checkup."""
+    """The API routes for the removal of a node, a rolling restart, and a checkup."""
 
     name = "errands"
 
@@ -37,9 +36,6 @@ class ErrandRoutes(Controller):
             ApiRoute("/v1/checkup", "Operation", self._examine, "POST", AccessRole.CONTROL),
             ApiRoute("/v1/members/{member}/remove", "Operation", self._remove, "POST"),
             ApiRoute("/v1/restarts/{module}", "Operation", self._restart, "POST", AccessRole.CONTROL),
-            ApiRoute("/v1/deployments", "Deployment", self._deploy, "POST"),
-            ApiRoute("/v1/deployments/{deployment}", "Deployment", self._show_deployment, "GET", AccessRole.ADMIN),
-            ApiRoute("/v1/deployments/{deployment}/cancel", "Operation", self._cancel_deployment, "POST"),
         )
         self._config = config
         self._launcher = launcher
@@ -80,30 +76,3 @@ class ErrandRoutes(Controller):
         order = ModuleRollOrder(module, stopstart=stopstart, force=force, within_seconds=within_seconds)
         await self._operations.begin("restart", order, request.state.caller.account)
         return Operation(accepted=True, text=f"{module} restarts on one node after the other")
-
-    async def _deploy(self, request: Request, body: ReleaseOrder) -> DeploymentData:
-        """Begin to deploy, publish or roll back, one node after the other."""
-        record = await self._operations.begin("deploy", body, request.state.caller.account)
-        return DeploymentData(deployment=record.ident, steps=[], is_running=True)
-
-    def _find_deployment(self, name: str) -> OperationRecord:
-        """Return the record of the deployment `name`, or of the `latest`, that this node ran. Raises NotFound."""
-        for record in reversed(self._operations.book.records):
-            if (record.kind, record.leader) == ("deploy", self._config.me.name) and name in ("latest", record.ident):
-                return record
-        raise NO_SUCH_DEPLOYMENT.error(me=self._config.me.name)
-
-    async def _show_deployment(self, request: Request, deployment: str) -> DeploymentData:
-        """Return the steps of a deployment (or of `latest`), skipping the first `after`.
-
-        Waits up to a second for a new step.
-        """
-        after, record = Query(request, {"after"}).number("after", int, 0, low=0), self._find_deployment(deployment)
-        steps = (await self._operations.progress(record.ident, record.run, after))["steps"]
-        is_running = not steps[-1]["outcome"] if steps else record.is_running
-        return DeploymentData(deployment=record.ident, steps=steps, is_running=is_running)
-
-    async def _cancel_deployment(self, request: Request, deployment: str, body: NoBody) -> Operation:
-        """Cancel and undo a deployment, unless it is being published already."""
-        await self._operations.steer(self._find_deployment(deployment).ident, "cancel", request.state.caller)
-        return Operation(accepted=True, text="the deployment is cancelled")

@@ -175,13 +175,6 @@ class Operations(Controller):
             following = book.next_run(record, self._me, time.time(), order=order, request=request)
             return await self._start(replace(following, cut_offs=int(is_undone)))
 
-    async def forget(self, name: str) -> None:
-        """Give up the operation with the ident or kind `name` without undoing anything. Raises Refused if it runs."""
-        if (record := self._find(name)).is_running:
-            raise book.error_about(record, runner.OPERATION_RUNS)
-        if record.is_open:
-            await self._spread(await self._keep(book.ended(replace(record, state={}), record.failure, time.time())))
-
     async def progress(self, name: str, run: int = 0, after: int = 0) -> OperationProgress:
         """Return the record of the operation with the ident or kind `name`, and on its leader the logged steps.
 

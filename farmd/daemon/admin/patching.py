@@ -18,12 +18,12 @@ from farmd.compat.patching import FORMER_UNIT, read_former_patch
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.admin.operations import Operations
 from farmd.daemon.runtime.controller import Controller, StepResult
-from farmd.daemon.runtime.routes import ApiRoute, NoBody, Query
+from farmd.daemon.runtime.routes import ApiRoute, Query
 from farmd.findings.catalogue import patching
 from farmd.host.launch import LastingProcess, Launcher, SystemdUnits
 from farmd.model.answers import Operation
 from farmd.model.operations import OperationPhase
-from farmd.model.patching import PatchData, PatchJobData, PatchOrder
+from farmd.model.patching import PatchData, PatchJobData
 from farmd.model.runtime.callers import AccessRole
 from farmd.operations.record import OperationLog, text_in
 
@@ -43,10 +43,6 @@ class Patching(Controller):
         super().__init__()
         self.routes = (
             ApiRoute("/v1/patch", "Patch", self._show, "GET", AccessRole.ADMIN),
-            ApiRoute("/v1/patch", "Operation", self._begin, "POST"),
-            ApiRoute("/v1/patch/resume", "Operation", self._steer, "POST"),
-            ApiRoute("/v1/patch/cancel", "Operation", self._steer, "POST"),
-            ApiRoute("/v1/patch/forget", "Operation", self._steer, "POST"),
             ApiRoute("/v1/patch/jobs/{job}", "PatchJob", self._show_job, "GET", AccessRole.ADMIN),
             ApiRoute("/v1/patch/jobs/{job}", "Operation", self._start_job, "PUT"),
             ApiRoute("/v1/patch/jobs/{job}", "Operation", self._end_job, "DELETE"),
@@ -66,21 +62,6 @@ class Patching(Controller):
             self._operations.book.merge(former)
             self._operations.wake()
         return StepResult()
-
-    async def _begin(self, request: Request, body: PatchOrder) -> Operation:
-        """Begin to patch one node after the other."""
-        await self._operations.begin("patch", body, request.state.caller.account)
-        return Operation(accepted=True, text="the nodes are patched one after the other")
-
-    async def _steer(self, request: Request, body: NoBody) -> Operation:
-        """Resume the last patch, cancel it before the next node, or forget it if it has stopped, as the path says."""
-        verb = request.url.path.rpartition("/")[2]
-        if verb != "forget":
-            await self._operations.steer("patch", verb, request.state.caller)
-        elif self._operations.book.find("patch"):
-            await self._operations.forget("patch")
-        states = {"resume": "goes on", "cancel": "stops before the next node", "forget": "is forgotten"}
-        return Operation(accepted=True, text=f"the patch {states[verb]}")
 
     async def _show(self, request: Request) -> PatchData:
         """Return the last patch if this node runs it or has run it, with the steps of its latest run.

@@ -34,11 +34,9 @@ _FARMCTL = {
     "status.txt": "status --verbose",
     "status.json": "status --json",
     "events.txt": "events --limit 1000",
-    "stories.txt": "story",
-    "counters.txt": "counters",
+    "stories.txt": "why",
+    "counters.txt": "debug counters",
     "configuration.txt": "history",
-    "modules.txt": "module list",
-    "mirrors.txt": "mirror status",
 }
 _SYSTEM = {
     "journal.txt": "journalctl --no-pager --lines=5000 --output=short-precise --unit=farm*",

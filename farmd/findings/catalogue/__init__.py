@@ -5,32 +5,7 @@ from __future__ import annotations
 
 from functools import cache
 
-from farmd.findings.finding import FindingKind, refusal
-
-_RETIRED = (
-    refusal(
-        "timing-needs-upgrade",
-        "the new timing",
-        "{node} runs an older release, which knows only the timings default, fast and slow",
-        "Upgrade all nodes with `farmctl upgrade`, then apply the change again",
-        runbook="upgrade",
-    ),
-    refusal(
-        "timing-needs-all",
-        "the new timing",
-        "farmd does not answer on {names}, so it may be of an older release, which could not follow",
-        "Bring all nodes back or remove them, or use one of the timings default, fast and slow",
-        runbook="config-stuck",
-    ),
-    refusal(
-        "change-needs-new-agent",
-        "module {module}",
-        "its mirror still runs the code of an earlier release",
-        "Run `farmctl upgrade`, or reboot one node at a time. Then run `farmctl module change {module}`",
-    ),
-    refusal("patch-node-silent", "patch", "{nodes} may have begun one, and cannot be asked", "See `farmctl status`"),
-)
-"""Only nodes up to release 43bfc5d9 raise these. `farmctl help` still explains their codes."""
+from farmd.findings.finding import FindingKind
 
 
 @cache
@@ -39,7 +14,7 @@ def kinds_by_code() -> dict[str, list[FindingKind]]:
     from importlib import import_module
     from pkgutil import iter_modules  # Slow to import, and `farmctl status` needs only single files.
 
-    by_code = {kind.code: [kind] for kind in _RETIRED}
+    by_code: dict[str, list[FindingKind]] = {}
     for file in iter_modules(__path__):
         for kind in vars(import_module(f"{__name__}.{file.name}")).values():
             if isinstance(kind, FindingKind) and kind not in by_code.setdefault(kind.code, []):

@@ -50,6 +50,3 @@ NEW_NODE_DOES_NOT_SERVE = refusal(
     "See `farmctl status`. When it serves, `farmctl invite` prints the line for the next server",
     raises=FarmError,
 )
-FARMD_FOR_STATE_FAILED = UNITS_DO_NOT_START.variant(
-    about="--state {folder}", text="farmd did not start for it: {said}", remedy="Fix that, then try again"
-)

@@ -6,7 +6,6 @@ from farmd.findings.catalogue.changes import (
     CONFIRMED_TOO_LATE,
     EDIT_DROPS_MEMBER,
     ONLY_KEYS_DIFFER,
-    ROLLBACK_REVIVES_MIRROR,
 )
 from farmd.findings.catalogue.files import TOO_LARGE
 from farmd.findings.catalogue.system import FILE_UNREADABLE
@@ -17,11 +16,6 @@ MODULE_EDIT_OVERTAKEN = refusal(
     "module {module}",
     "somebody has changed it while your editor was open",
     "See `farmctl history`, and edit it again. Your edit is kept in {kept}",
-)
-MODULE_ROLLBACK_REVIVES_MIRROR = ROLLBACK_REVIVES_MIRROR.variant(
-    about="module {module}",
-    text="bringing it back would stop its application, and farmd no longer knows which node has the right data",
-    remedy="Run `farmctl module add` on the node with the data. `farmctl history` has its old settings",
 )
 EDIT_BLOCKS_ROLLBACK = EDIT_DROPS_MEMBER.variant(
     about="rollback",
@@ -70,11 +64,6 @@ TOO_FEW_REACHED = refusal(
     "names nodes that never existed, delete their [[member]] tables and run `farmctl apply --alone`",
 )
 MODULES_TOO_LARGE = TOO_LARGE.variant(about="{folder}", text="the modules have more than {most_kib} KiB")
-MODULE_CHANGE_UNDONE = CONFIRMED_TOO_LATE.variant(
-    about="module {module}",
-    text="nobody confirmed its last change, and farmd or a person has undone that already",
-    remedy="To go further back, see `farmctl history` and `farmctl rollback`",
-)
 NO_NEW_KEY = refusal("no-new-key", "the keys", "there is no new key yet", "Run `farmctl cluster rekey`")
 CHANGE_NOT_TAKEN = refusal("change-not-taken", "{subject}", "{cause}", "{remedy}")
 TOO_FEW_HAVE_REVISION = refusal(
@@ -108,6 +97,5 @@ UNDO_BRINGS_REJECTED_BACK = CONFIRMED_TOO_LATE.variant(
     text="farmd has made it to undo a rejected change",
     remedy="To have that change after all, make it again. To go further back, name an earlier one of `farmctl history`",
 )
-NO_EARLIER_MODULE = NO_SUCH_REVISION.variant(about="module {module}", text="no earlier version of it is kept")
 CLUSTER_FILE_UNREADABLE = FILE_UNREADABLE.variant(remedy="Run farmd as root", raises=FarmError)
 CLUSTER_FILE_MISSING = CLUSTER_FILE_UNREADABLE.variant(remedy="Copy it from another node")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# What happens on a server when farmd comes or goes. The .deb, the .rpm and `farmctl install` put these functions
+# What happens on a server when farmd comes or goes. The .deb, the .rpm and `farmctl node install` put these functions
 # before their scripts, and set `kind` to deb, rpm or wheel.
 
 home=/usr/lib/farmd
@@ -22,7 +22,7 @@ reload_units() {
     if has_systemd; then systemctl --system daemon-reload >/dev/null || true; fi
 }
 
-# A package takes the place of what `farmctl install` has copied.
+# A package takes the place of what `farmctl node install` has copied.
 drop_wheel() {
     if grep -qsx wheel "$home/installed-from"; then rm -rf "$home/lib"; fi
 }
@@ -71,7 +71,7 @@ mirrors() {
 leave() {
     [ -S /run/farmd/api.sock ] || return 0
     # A server that runs only mirrors has no farm to leave, and that is no error. No reboot brings this one back.
-    { farmctl leave --force 2>&1 >&3 | sed -u '/: this server is not in a cluster/d; s/ .farmctl undrain .* brings it back//' >&2; } 3>&1 || true
+    { farmctl node leave --force 2>&1 >&3 | sed -u '/: this server is not in a cluster/d; s/ .farmctl undrain .* brings it back//' >&2; } 3>&1 || true
 }
 
 before_removal() {

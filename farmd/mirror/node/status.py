@@ -89,7 +89,6 @@ async def agent_status(agent: Agent) -> AgentStatus:
         **_findings(agent, in_sync=in_sync, connected=status.connected),
         "generation": str(status.record.generation),
         "consistent": status.record.consistent,
-        "uptodate": status.record.consistent,
         "half_synced": status.record.half_synced,
         "has_snapshot": may_restore_snapshot(agent),
         "snapshot": agent.snapshot.shown if status.record.is_mixed else None,
@@ -120,7 +119,6 @@ async def agent_status(agent: Agent) -> AgentStatus:
         "mounted": _mounted(agent) if is_primary else {},
         "outdated": agent.code_stamp != installed_code.installation_fingerprint(),
         "data_path_pid": agent.primary.data_path_pid,
-        "engine_pid": agent.primary.data_path_pid,
         "events": list(agent.events)[-10:],
     }
 
@@ -363,7 +361,6 @@ def _peer_status(agent: Agent, *, connected: bool) -> AgentPeer:
         "address": agent.config.peer,
         "primary": hello.primary if hello else None,
         "consistent": hello.consistent if hello else None,
-        "uptodate": hello.consistent if hello else None,
         "generation": str(hello.generation) if hello else None,
         "full": hello.full if hello else None,
         "old_application": agent.old_application.might_run_there,

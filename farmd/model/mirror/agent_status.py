@@ -33,7 +33,6 @@ class AgentPeer(TypedDict, total=False):
     address: str
     primary: bool | None
     consistent: bool | None
-    uptodate: bool | None  # The name of `consistent` in release a8d736c1.
     generation: str | None
     full: bool | None
     old_application: bool
@@ -119,10 +118,6 @@ class AgentStatus(TypedDict, total=False):
     job: dict[str, Any] | None
     last_resync: Any
     last_promotion_ms: Any
-
-    # The names of `consistent` and `data_path_pid` in release a8d736c1.
-    uptodate: bool
-    engine_pid: int | None
 
     # Added by farmd: see `MirrorData`.
     wanted: bool

@@ -194,11 +194,11 @@ class MirrorNode:
             _run("mount", "-t", "tmpfs", "-o", "size=512m", "wal", self.second)
 
     def ctl(self, verb: str, *arguments: str, code: int = 0, within: tuple[str, ...] = ()) -> dict[str, Any]:
-        """`farmctl mirror VERB m --json`, and its data; raises Failed if it does not exit with `code`.
+        """`farmctl VERB m --json` in the group of VERB, and its data; raises Failed if it does not exit with `code`.
 
         `within` runs the command, in a mount namespace of its own for one.
         """
-        words = ["farmd.cli", "mirror", verb, "m", "--json", *arguments]
+        words = ["farmd.cli", *command_for(verb), "m", "--json", *arguments]
         where = {"FARMCTL_SOCKET": str(self.run / "api.sock")} | _UNMUTATED
         done = forkserver.run(*words, netns=self.netns, within=within, env=where, timeout_s=120)
         if done.returncode != code:
@@ -207,7 +207,7 @@ class MirrorNode:
             (self.state / "m" / WANTED).unlink(missing_ok=True)
         first = done.stdout.partition("\n")[0] if verb == "resync" else done.stdout  # It answers again at its end.
         data: dict[str, Any] = json.loads(first)["data"] if first and code in (0, 3) else {}
-        return data | {"stderr": done.stderr}
+        return (data.get("mirror", {}) if verb == "status" else data) | {"stderr": done.stderr}
 
     def refused(self, verb: str, *arguments: str) -> str:
         """The order is refused (exit 8); what is said."""
@@ -215,7 +215,7 @@ class MirrorNode:
 
     def status(self) -> dict[str, Any]:
         """As `farmctl status --verbose` has it."""
-        status = self.ctl("status")
+        status = self.api().mirror("m").data
         assert f"node {self.number}" in mirror_summary(status), "what a node says can be written for people"
         return status
 
@@ -348,6 +348,11 @@ class MirrorNode:
         return path.read_text(errors="replace")[-most_chars:] if path.exists() else ""
 
 
+def command_for(verb: str) -> list[str]:
+    """The words of farmctl's command that does this to a standalone mirror."""
+    return {"status": ["status"], "promote": ["node", "promote"], "swap": ["switchover"]}.get(verb, ["mirror", verb])
+
+
 def _alive(pid: int) -> bool:
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] not in "ZX"
@@ -444,7 +449,7 @@ class TwoNodes:
             self.one.ctl("keygen", "--out", str(keys))
         for node, other in ((self.one, self.two), (self.two, self.one)):
             place = [word for each in node.places.values() for word in ("--directory", str(each))]
-            place += ["--node", str(node.number), "--arbiter", arbiter, *self._options]
+            place += ["--number", str(node.number), "--arbiter", arbiter, *self._options]
             place += ["--listen", f"{node.address}:7800"]
             place += ["--peer", self._peers.get(node.number, f"{other.address}:7800")]
             place += ["--keys", str(keys / f"node-{node.number}")] if self._tls else ["--no-tls"]

@@ -20,5 +20,5 @@ def test_the_guide_shows_what_the_command_prints() -> None:
 
 @pytest.mark.parametrize("router", ["router1", "fe80::1", "224.0.0.1"])
 def test_an_unfit_router_prints_no_configuration(router, capsys) -> None:
-    error = fails(["bgp", "frr", "--as", "65001", "--router-as", "65000", "--router", router], 2, BAD_ROUTER)
+    error = fails(["node", "bgp", "frr", "--as", "65001", "--router-as", "65000", "--router", router], 2, BAD_ROUTER)
     assert (error.subject, capsys.readouterr().out) == ("--router", "")

@@ -106,11 +106,11 @@ def test_the_list_of_verbs_has_whole_sentences(ctl, family, monkeypatch):
         ),
         (["node", "remove"], "farmctl node remove: missing argument 'NODE'. See `farmctl node remove --help`."),
         (["status", "--wrong"], "farmctl status: no such option: --wrong"),
-        (["weight", "node1", "many"], "farmctl weight: invalid value for 'N'"),
-        (["weight", "node1", "256"], "farmctl weight: invalid value for 'N'"),
+        (["node", "weight", "node1", "many"], "farmctl node weight: invalid value for 'N'"),
+        (["node", "weight", "node1", "256"], "farmctl node weight: invalid value for 'N'"),
         (["--timeout", "x", "status"], "farmctl: invalid value for '--timeout'"),
         (["lab", "cut", "n1"], "farmctl lab cut: missing argument 'TO'"),
-        (["explain", "somewhere"], "farmctl: somewhere: it is not an address"),
+        (["debug", "explain", "somewhere"], "farmctl: somewhere: it is not an address"),
     ],
 )
 def test_wrong_usage_is_2_and_one_line_on_stderr(ctl, arguments, says):
@@ -137,7 +137,7 @@ def test_a_missing_daemon_is_6(tmp_path: Path) -> None:
 
 
 def test_a_missing_daemon_of_a_lab_names_the_command_that_starts_it() -> None:
-    error = fails(["--socket", "/run/farmd-lab/nolab/node2/api.sock", "ready", "node2"], 6, NO_SOCKET)
+    error = fails(["--socket", "/run/farmd-lab/nolab/node2/api.sock", "undrain", "node2"], 6, NO_SOCKET)
 
     assert "run `farmctl lab start --name nolab node2`" in error.next_step
 
@@ -159,7 +159,7 @@ def test_a_socket_that_one_may_not_open_is_5() -> None:
     )
     with tempfile.TemporaryDirectory() as folder, serving(Path(folder)) as farm:
         Path(folder).chmod(0o711)
-        command = [sys.executable, "-c", script, "--socket", str(farm.path), "counters"]
+        command = [sys.executable, "-c", script, "--socket", str(farm.path), "debug", "counters"]
         result = subprocess.run(
             command, env=clean_environment(), capture_output=True, text=True, check=False, timeout=60
         )
@@ -169,7 +169,7 @@ def test_a_socket_that_one_may_not_open_is_5() -> None:
 
 def test_refused_and_not_found_come_from_the_daemon(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["drain", "node1"]) == 8
-    assert run(["ready", "node9"]) == 4
+    assert run(["undrain", "node9"]) == 4
     assert capsys.readouterr().err == (
         "farmctl: drain node1: no other node would serve. Bring another node up first, or use --force.\n"
         "farmctl: node node9: the cluster has no such node. It has node1, node2, node3.\n"
@@ -196,8 +196,8 @@ def test_a_reader_that_goes_away_is_141_and_silent(farm: Served) -> None:
 
 def test_global_options_stand_before_or_after_the_verb(farm: Served) -> None:
     path = str(farm.path)
-    before = farmctl("--socket", path, "--json", "counters")
-    after = farmctl("counters", "--json", "--socket", path, FARMCTL_SOCKET="/nowhere")
+    before = farmctl("--socket", path, "--json", "debug", "counters")
+    after = farmctl("debug", "counters", "--json", "--socket", path, FARMCTL_SOCKET="/nowhere")
     assert json.loads(before.stdout)["kind"] == json.loads(after.stdout)["kind"] == "Counters"
 
 
@@ -281,10 +281,10 @@ def test_completion_knows_verbs_and_node_names(farm: Served, tmp_path: Path, mon
     assert complete("dra") == ["drain"]
     assert complete("drain", "node") == ["node1", "node2", "node3"]
     assert complete("node", "re") == ["remove", "replace", "reload"]
-    assert complete("remove", "node") == complete("status", "--node", "n") == ["node1", "node2", "node3"]
+    assert complete("node", "remove", "node") == complete("status", "--node", "n") == ["node1", "node2", "node3"]
     assert complete("module", "add", "ng") == ["nginx"]
     assert complete("drain", "--f") + complete("drain", "--j") == ["--force", "--json"]
-    assert complete("leave", "--wi") == ["--within"]
+    assert complete("node", "leave", "--wi") == ["--within"]
     assert complete("node", "leave", "--wi") == ["--within"]
     assert complete("drain", "node", socket=tmp_path / "none") == []
 
@@ -353,7 +353,7 @@ def test_services() -> None:
 
 
 def test_explain_reads_like_this(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
-    assert run(["explain", "203.0.113.7:51514", "10.77.0.100:80/tcp"]) == 0
+    assert run(["debug", "explain", "203.0.113.7:51514", "10.77.0.100:80/tcp"]) == 0
     assert farm.backend.asked == [("explain", "203.0.113.7", 51514, "10.77.0.100", 80, "tcp")]
     assert capsys.readouterr().out == (
         """\
@@ -370,8 +370,10 @@ client 203.0.113.7:51514 -> node2
 
 
 def test_explain_asks_about_other_packets(farm: Served) -> None:
-    assert run(["explain", "203.0.113.7", "10.77.0.100", "--packet", "echo"]) == 0
-    assert run(["explain", "203.0.113.7:5", "10.77.0.100:53/udp", "--packet", "lost-fragment", "--id", "7"]) == 0
+    assert run(["debug", "explain", "203.0.113.7", "10.77.0.100", "--packet", "echo"]) == 0
+    assert (
+        run(["debug", "explain", "203.0.113.7:5", "10.77.0.100:53/udp", "--packet", "lost-fragment", "--id", "7"]) == 0
+    )
     assert farm.backend.asked == [
         ("explain", "203.0.113.7", None, "10.77.0.100", None, None, "echo", None),
         ("explain", "203.0.113.7", 5, "10.77.0.100", 53, "udp", "lost-fragment", 7),
@@ -380,7 +382,7 @@ def test_explain_asks_about_other_packets(farm: Served) -> None:
 
 def test_explain_fails_when_the_program_disagrees(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
     farm.backend.agrees = False
-    fails(["explain", "203.0.113.7", "--json"], 1, FILTER_DISAGREES, node="node1")
+    fails(["debug", "explain", "203.0.113.7", "--json"], 1, FILTER_DISAGREES, node="node1")
     output = capsys.readouterr()
     assert json.loads(output.out)["data"]["proof"]["agrees"] is False
 
@@ -417,7 +419,7 @@ def test_follow_goes_on_across_a_restart_of_farmd(tmp_path: Path) -> None:
 
 
 def test_counters(ctl, farm):
-    assert ctl("counters").out == (
+    assert ctl("debug", "counters").out == (
         """\
 RULE  VERDICT  REASON      PACKETS
 -     drop     lease-over        3
@@ -456,9 +458,9 @@ class ClusterOfTwo(Client):
 @pytest.mark.parametrize(
     ("command", "kind"),
     [
-        ("remove node2", "Operation"),
-        ("rekey --force", "Operation"),
-        ("module log web", "EventList"),
+        ("node remove node2", "Operation"),
+        ("cluster rekey --force", "Operation"),
+        ("events web", "EventList"),
         ("module edit web", "Operation"),
     ],
 )
@@ -480,13 +482,13 @@ def test_json_is_one_answer_in_the_form_of_all(ctl, command, kind, tmp_path, mon
 def test_check_config(ctl, tmp_path):
     file = write_farm(tmp_path, interface="eth0", peers=["10.77.0.12", "10.77.0.13"])
 
-    said = ctl("check-config", str(file)).out
+    said = ctl("debug", "check-config", str(file)).out
     assert said == f"{file}: valid. Cluster alone: 3 nodes, 1 VIP, 1 rule; this node is node1.\n"
-    assert json.loads(ctl("check-config", str(file), "--json").out)["data"] == {"valid": True, "problems": []}
+    assert json.loads(ctl("debug", "check-config", str(file), "--json").out)["data"] == {"valid": True, "problems": []}
 
 
 def test_with_json_an_error_is_the_last_line_of_stderr(ctl):
-    output = ctl("--node", "node2", "check-config", "farm.toml", "--json", code=2)
+    output = ctl("--node", "node2", "debug", "check-config", "farm.toml", "--json", code=2)
     answer = json.loads(output.err.splitlines()[-1])
 
     assert (output.out, answer["kind"], answer["data"]["finding"]) == ("", "Error", COMMAND_IS_LOCAL.code)
@@ -497,11 +499,11 @@ def test_an_invalid_config_is_9_with_every_problem(ctl, tmp_path):
     file = write_farm(tmp_path, interface="eth0", peers=["10.77.0.12", "10.77.0.13"])
     file.write_text(file.read_text().replace("port = 80", "prot = 80").replace("number = 2", "numbr = 2"))
 
-    output = ctl("check-config", str(file), code=9)
+    output = ctl("debug", "check-config", str(file), code=9)
     assert output.out == ""
     assert len(re.findall(rf"{re.escape(str(file))}:\d+:\d+: ", output.err)) >= 2
 
-    data = json.loads(ctl("check-config", str(file), "--json", code=9).out)["data"]
+    data = json.loads(ctl("debug", "check-config", str(file), "--json", code=9).out)["data"]
     assert data["valid"] is False
     assert all(problem["line"] > 0 for problem in data["problems"])
 
@@ -510,14 +512,14 @@ def test_keygen_makes_a_private_file_once(ctl, tmp_path):
     from farmd.config.farm.keyring import KeyRing
 
     file = tmp_path / "farm.key"
-    assert "`farmctl cluster rekey`" in ctl("keygen", str(file)).out
+    assert "`farmctl cluster rekey`" in ctl("cluster", "keygen", str(file)).out
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
     text = file.read_text()
     assert KeyRing.parse(text, file).render() == text
 
-    fails(["keygen", str(file)], 8, FILE_EXISTS, path=file)
+    fails(["cluster", "keygen", str(file)], 8, FILE_EXISTS, path=file)
     assert file.read_text() == text
-    fails(["keygen", str(tmp_path / "no" / "farm.key")], 1, NEW_FILE_UNWRITABLE)
+    fails(["cluster", "keygen", str(tmp_path / "no" / "farm.key")], 1, NEW_FILE_UNWRITABLE)
 
 
 @pytest.mark.parametrize("closed", [1, 2])

@@ -90,9 +90,9 @@ def test_drain_waits_until_another_node_serves_what_has_moved(
     monkeypatch.setattr(farm.backend, "status", moving)
 
     if arrives:
-        assert run(["drain", "node2", "--timeout", "60"]) == 0
+        assert run(["drain", "node2", "--wait", "60"]) == 0
     else:
-        fails(["drain", "node2", "--timeout", "0.05"], 7, DRAIN_NOT_MOVED, node="node2", groups=["default"])
+        fails(["drain", "node2", "--wait", "0.05"], 7, DRAIN_NOT_MOVED, node="node2", groups=["default"])
     said = capsys.readouterr()
     assert "waiting until another node serves" in said.err
     assert ("drained in" in said.out) == arrives
@@ -133,7 +133,7 @@ def test_no_wait_returns_at_once(ctl, farm):
 def test_a_wait_that_is_over_is_7_and_says_that_the_drain_goes_on(farm: Served) -> None:
     farm.backend.draining = [12] * 1000
 
-    fails(["drain", "node2", "--timeout", "0.05"], 7, DRAIN_TIMED_OUT, node="node2", connections=12, waited="0.05s")
+    fails(["drain", "node2", "--wait", "0.05"], 7, DRAIN_TIMED_OUT, node="node2", connections=12, waited="0.05s")
 
 
 def test_the_last_serving_node_needs_force(ctl, farm):
@@ -230,14 +230,14 @@ def test_leave_waits_while_farmd_starts_again_and_fails_if_it_ends_too_early(
     monkeypatch.setattr(farm.backend, "status", status)
     monkeypatch.setattr("farmd.operations.drain._LEAVE_MORE_S", 30 if has_left else 0.1)
     if has_left:
-        assert run(["leave", "--within", "0"]) == 0
+        assert run(["node", "leave", "--within", "0"]) == 0
     else:
-        fails(["leave", "--within", "0"], 7, LEAVE_UNCONFIRMED)
+        fails(["node", "leave", "--within", "0"], 7, LEAVE_UNCONFIRMED)
 
 
 def test_ready_and_leave(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
-    assert run(["ready", "node2"]) == 0
-    assert run(["leave", "--no-wait", "--json"]) == 0
+    assert run(["undrain", "node2"]) == 0
+    assert run(["node", "leave", "--no-wait", "--json"]) == 0
     assert farm.backend.asked == [("ready", "node2"), ("leave", False, 60)]
     text = capsys.readouterr().out
     assert text.startswith("node2 takes its share again\n{")
@@ -245,20 +245,20 @@ def test_ready_and_leave(farm: Served, capsys: pytest.CaptureFixture[str]) -> No
 
 
 def test_weight_sets_and_shows(ctl, farm):
-    ctl("weight", "node2", "50", "--group", "heavy")
+    ctl("node", "weight", "node2", "50", "--group", "heavy")
     assert farm.backend.asked == [("weight", "node2", 50, "heavy")]
 
-    assert ctl("weight", "node2").out == (
+    assert ctl("node", "weight", "node2").out == (
         "GROUP    WEIGHT  NOW  BUCKETS  SHARE\ndefault     100  100     1366  33.4%\n"
     )
-    answer = json.loads(ctl("weight", "node2", "--json").out)
+    answer = json.loads(ctl("node", "weight", "node2", "--json").out)
     assert (answer["kind"], answer["node"], answer["data"]["member"]) == ("MemberWeights", "node1", "node2")
 
 
 def test_weight_of_what_is_not_there_is_4(farm: Served) -> None:
-    fails(["weight", "node9"], 4, NO_SUCH_FARM_MEMBER, name="node9")
-    assert run(["weight", "node9", "5"]) == 4
-    fails(["weight", "node2", "--group", "nope"], 4, GROUP_NOT_ON_NODE, name="nope")
+    fails(["node", "weight", "node9"], 4, NO_SUCH_FARM_MEMBER, name="node9")
+    assert run(["node", "weight", "node9", "5"]) == 4
+    fails(["node", "weight", "node2", "--group", "nope"], 4, GROUP_NOT_ON_NODE, name="nope")
 
 
 def test_leave_waits_no_longer_when_the_node_stays_and_says_why(farm: Served, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -272,7 +272,7 @@ def test_leave_waits_no_longer_when_the_node_stays_and_says_why(farm: Served, mo
 
     monkeypatch.setattr(farm.backend, "status", status)
     for reason in tuple(reasons):
-        fails(["leave"], 8, LEAVE_FAILED, cause=reason)
+        fails(["node", "leave"], 8, LEAVE_FAILED, cause=reason)
 
 
 @pytest.mark.parametrize("before", ["up", "drained"])
@@ -316,7 +316,7 @@ def test_ready_alone_warns_of_a_copy_that_may_be_old_and_asks_at_a_terminal(
     monkeypatch.setattr("sys.stdin", io.StringIO(typed))
     monkeypatch.setattr("sys.stdin.isatty", lambda: typed is not None)
 
-    assert (run(["ready", "node1", "--alone", *options]) == 0) == goes_on
+    assert (run(["undrain", "node1", "--alone", *options]) == 0) == goes_on
 
     assert farm.backend.asked == [("ready", "node1", "alone")] * goes_on
     said = " ".join(capsys.readouterr().err.split())
@@ -328,7 +328,7 @@ def test_the_last_connection_is_one() -> None:
     assert str(DrainProgress("node2", "draining", 1)) == "node2  DRAINING  1 connection left"
 
 
-@pytest.mark.parametrize("command", ["drain node2 --timeout 0 --no-wait", "ready node2", "weight node2 5"])
+@pytest.mark.parametrize("command", ["drain node2 --no-wait", "undrain node2", "node weight node2 5"])
 def test_a_command_that_no_view_carries_out_fails(command: str, farm: Served, monkeypatch: pytest.MonkeyPatch) -> None:
     farm.backend.current["members"][1].update({"state": "failed", "connections": None})
     for method in ("drain", "ready", "set_weight"):

@@ -120,7 +120,7 @@ def test_a_node_that_does_not_answer_fails_no_status(
 def test_a_swap_on_a_third_server_names_the_primary(nodes: dict[str | None, MagicMock]) -> None:
     nodes[None].module.side_effect = NotFound("module db", "it is on node2 and node3, not on node1", "Ask there")
     with pytest.raises(NotFound, match="Run `farmctl --node node3 switchover db`"):
-        swap(SESSION, "db")
+        swap(SESSION, "db", 120)
 
 
 def test_the_steps_of_a_split_brain_are_printed_once(

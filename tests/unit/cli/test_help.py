@@ -14,8 +14,8 @@ import typer
 from farmd.base.errors import FarmError
 from farmd.base.manual import manual, topics
 from farmd.cli.command_line import build_app
-from farmd.cli.command_table import ALIASES, EVERY_DAY, TASKS
 from farmd.cli.command_table import COMMANDS as LISTED
+from farmd.cli.command_table import EVERY_DAY, TASKS
 from farmd.cli.errors import ExitCode, print_error
 from farmd.cli.main import run
 from farmd.cli.output import Style
@@ -69,12 +69,10 @@ def test_the_overview_names_every_command_on_one_screen(ctl, pages, words):
     top_level = {path.split()[0] for path in LISTED}
     assert top_level == {*EVERY_DAY, *(name for names in TASKS.values() for name in names)} <= shown
     assert len(top_level) <= 30
-    assert not shown & set(ALIASES)
 
 
-def test_the_help_hides_exactly_the_aliases():
-    assert {path for path, command in COMMANDS.items() if command.hidden} == set(ALIASES)
-    assert {alias.command for alias in ALIASES.values()} <= set(LISTED)
+def test_no_command_is_hidden():
+    assert [path for path, command in COMMANDS.items() if command.hidden] == []
 
 
 @pytest.mark.parametrize("path", LISTED)
@@ -85,7 +83,7 @@ def test_every_example_parses(path):
         assert COMMANDS[path].make_context(path, shlex.split(example)).args == []
 
 
-@pytest.mark.parametrize("path", ["drain", "module", "module start", "ready"])
+@pytest.mark.parametrize("path", ["drain", "module", "module start", "undrain"])
 def test_help_of_a_command_is_what_its_option_shows(ctl, pages, path):
     assert ctl("help", *path.split()).out == ctl(*path.split(), "--help").out
 

@@ -149,8 +149,8 @@ def test_the_demo_is_told_how_to_speak_and_its_code_is_ours(monkeypatch: pytest.
 
     monkeypatch.setattr(demo, "run", broken_promise)
 
-    assert run(["demo"]) == 1
-    assert run(["demo", "--json"]) == 1
+    assert run(["lab", "demo"]) == 1
+    assert run(["lab", "demo", "--json"]) == 1
     assert spoken == [False, True]
 
 
@@ -159,4 +159,4 @@ def test_without_root_the_demo_is_not_permitted(monkeypatch: pytest.MonkeyPatch)
         raise NotPermitted("lab", "network namespaces need root", "Run the same command with sudo")
 
     monkeypatch.setattr(demo, "run", refuse)
-    assert run(["demo"]) == 5
+    assert run(["lab", "demo"]) == 5

@@ -8,19 +8,20 @@ import json
 import shlex
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from farmd.base.errors import BadRequest
 from farmd.cli.mirror.render import mirror_summary, next_steps
+from farmd.client import Client
 from farmd.config.mirror.reader import FILE, load, parse_size, save_started_config
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.doctor import ask_farm
 from farmd.doctor.farm import mirror as judge_mirror
 from farmd.findings.catalogue.health import MIRRORS_NOT_IN_SYNC, VERIFY_FOUND_DIFFERENCES
-from farmd.findings.catalogue.member_commands import TIEBREAKER_UNSAFE
+from farmd.findings.catalogue.member_commands import NOT_IN_A_CLUSTER, TIEBREAKER_UNSAFE
 from farmd.findings.catalogue.mirror_settings import DIRECTORIES_OVERLAP
 from farmd.host.launch import PlainProcesses
 from farmd.mirror.datapath.directories import namespace_warnings
@@ -29,18 +30,28 @@ from farmd.mirror.datapath.kernel_mounts import top
 from farmd.mirror.datapath.removal import remove
 from farmd.mirror.datapath.replica_state import BEFORE, SNAPSHOT, UNTRUSTED, VERIFY_FINDING, check_removal
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
-from farmd.model.answers import MirrorData
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.mirror.generation import Generation
 from farmd.registers.files import FolderStore
 from tests.unit.cli.failing import fails
 
-pytestmark = pytest.mark.usefixtures("farm")
+
+@pytest.fixture(autouse=True)
+def _status_with_mirrors(farm, monkeypatch):
+    """The stand-in for farmd has no modules, and lists the mirrors that the test creates."""
+    plain_status = farm.backend.status
+
+    async def status():
+        shown = await Mirrors(farm.mirrors, PlainProcesses(), Mock()).show()
+        return await plain_status() | {"mirrors": shown.data}
+
+    monkeypatch.setattr(farm.backend, "status", status)
+    monkeypatch.setattr(Client, "modules", Mock(side_effect=NOT_IN_A_CLUSTER.error()))
 
 
 def _create(folder: Path, *more: str) -> list[str]:
     (folder / "data").mkdir(exist_ok=True)
-    place = ["--directory", str(folder / "data"), "--node", "1", "--no-tls"]
+    place = ["--directory", str(folder / "data"), "--number", "1", "--no-tls"]
     return ["mirror", "create", "db", *place, "--listen", "192.0.2.1:7800", "--peer", "192.0.2.2:7800", *more]
 
 
@@ -124,7 +135,7 @@ def test_several_directories_are_named_and_have_their_own_exclusions(ctl, tmp_pa
         ("*.tmp", "/cache", "other:x"),
         ("*.tmp", "other:x"),
     ]
-    out = ctl("mirror", "status").out
+    out = ctl("status", "--verbose").out
     assert "as data" in out
     assert str(tmp_path / "pg_wal") in out
     assert "wal:/cache" in out
@@ -159,13 +170,14 @@ def test_a_directory_of_another_mirror_is_refused(ctl, tmp_path):
 
 def test_a_mirror_that_does_not_run_is_shown_and_named(ctl, tmp_path):
     ctl(*_create(tmp_path))
-    assert "STOPPED" in ctl("mirror", "status").out
-    out = ctl("mirror", "status", "db", "--json").out
-    assert json.loads(out)["data"]["role"] == "stopped"
-    fails(["mirror", "status", "--check"], 3, MIRRORS_NOT_IN_SYNC)
-    for verb in ("promote", "demote", "swap", "resync", "verify", "diff", "stop"):
-        assert "farmctl mirror start db" in ctl("mirror", verb, "db", code=6).err, verb
-        ctl("mirror", verb, "other", code=4)
+    assert "STOPPED" in ctl("status", "--verbose").out
+    out = ctl("status", "db", "--json").out
+    assert json.loads(out)["data"]["mirror"]["role"] == "stopped"
+    fails(["status", "db", "--check"], 3, MIRRORS_NOT_IN_SYNC)
+    verbs = ("demote", "resync", "verify", "diff", "stop")
+    for command in (["node", "promote"], ["switchover"], *(["mirror", verb] for verb in verbs)):
+        assert "farmctl mirror start db" in ctl(*command, "db", code=6).err, command
+        ctl(*command, "other", code=4)
 
 
 @pytest.mark.parametrize("has_snapshot", [True, False])
@@ -217,7 +229,7 @@ def test_a_mirror_with_an_error_in_its_file_hides_no_other(ctl, tmp_path):
     path = tmp_path / "mirrors/broken/mirror.toml"
     path.parent.mkdir()
     path.write_text('name = "broken"\nnode = 3\n')
-    out = ctl("mirror", "status").out
+    out = ctl("status", "--verbose").out
     assert (str(tmp_path / "data") in out, f"{path}" in out) == (True, True), out
     assert ("node 0" in out, out.count("  directory ")) == (False, 1), out
     assert f"{path}:" in ctl("mirror", "start", "broken", code=9).err
@@ -226,9 +238,8 @@ def test_a_mirror_with_an_error_in_its_file_hides_no_other(ctl, tmp_path):
 def test_a_directory_without_its_guard_mount_is_named_even_if_the_file_has_an_error(ctl, tmp_path, farm):
     def said() -> list[str]:
         shown = asyncio.run(Mirrors(farm.mirrors, PlainProcesses(), Mock()).show())
-        farm.backend.current["mirrors"] = cast(list[MirrorData], shown.data)
         findings = [judge_mirror(each) for each in ask_farm.mirrors(farm.path)]
-        return [ctl("mirror", "status").out, str(shown.problems), str(findings)]
+        return [ctl("status", "--verbose").out, str(shown.problems), str(findings)]
 
     ctl(*_create(tmp_path))
     assert not any("not guarded" in text for text in said()), "it was never started"
@@ -307,7 +318,7 @@ def test_sizes(text: str, wanted: int) -> None:
         parse_size(text + "!")
 
 
-@pytest.mark.parametrize(("verb", "is_offered"), [("swap", True), ("start", False)])
+@pytest.mark.parametrize(("verb", "is_offered"), [("resync", True), ("start", False)])
 def test_help_offers_node_only_where_it_works(ctl, verb, is_offered):
     assert ("--node" in ctl("mirror", verb, "--help").out) == is_offered
 
@@ -328,9 +339,9 @@ def test_create_on_the_second_node_names_what_its_start_may_replace(ctl, tmp_pat
     assert out.index(f"{tmp_path / 'data'} now is then set aside") < out.index("farmctl mirror start")
 
 
-@pytest.mark.parametrize(("line", "code"), [("status", 0), ("status db", 0), ("swap db", 6)])
-def test_status_and_swap_warn_of_data_outside_of_the_mirror(ctl, tmp_path, monkeypatch, line, code):
+@pytest.mark.parametrize(("line", "code"), [("status -v", 0), ("status db", 0), ("switchover db", 6)])
+def test_status_and_switchover_warn_of_data_outside_of_the_mirror(ctl, tmp_path, monkeypatch, line, code):
     ctl(*_create(tmp_path))
     found = AsyncMock(side_effect=lambda status, _: {**status, "outside": ["/srv/wal"]})
     monkeypatch.setattr("farmd.daemon.mirrors.symlinks.OutsideData.added_to", found)
-    assert "mirror db has a link to /srv/wal" in ctl("mirror", *line.split(), code=code).err
+    assert "mirror db has a link to /srv/wal" in ctl(*line.split(), code=code).err

@@ -13,7 +13,7 @@ from farmd.base.errors import PeerError
 from farmd.cli.errors import ExitCode
 from farmd.cli.logs import logs as output
 from farmd.cli.module.commands import pause, start, swap
-from farmd.cli.report.status import modules as show
+from farmd.cli.module_text import checks_table
 from farmd.cli.session import Session
 from farmd.client import Answer
 from farmd.findings.catalogue.operations import (
@@ -77,7 +77,7 @@ def test_a_swap_ends_well_when_the_other_node_has_it(
 ) -> None:
     is_silent = not there
     nodes_say(monkeypatch, [PRIM, PRIM, SECOND], there)
-    swap(SESSION, "db")
+    swap(SESSION, "db", 120)
     said = capsys.readouterr()
     where = "" if is_silent else "db runs on node2 now. Here "
     assert (said.out, "node2 cannot be asked" in said.err) == (f"{where}db is STANDBY (Ready)\n", is_silent)
@@ -87,14 +87,14 @@ def test_a_swap_fails_when_the_module_comes_back(monkeypatch: pytest.MonkeyPatch
     """This node is SECOND for a while, and the other one PRIM until a check has looked."""
     nodes_say(monkeypatch, [PRIM, *[SECOND] * 5, PRIM], [SECOND, STARTS, PRIM | {"serving": False}, GAVE_UP])
     with raises_kind(SWITCHOVER_DID_NOT_START, peer="node2", cause=GAVE_UP["trouble"], is_back=True):
-        swap(SESSION, "db")
+        swap(SESSION, "db", 120)
 
 
 def test_a_swap_waits_for_the_way_back_if_the_start_fails_before_this_replica_is_in_sync(monkeypatch) -> None:
     resyncs, retries = SECOND | {"readiness": "Transient"}, WAITS | {"fails": True}
     nodes_say(monkeypatch, [PRIM, *[resyncs] * 4, *[SECOND] * 4, PRIM], [SECOND, *[retries] * 6, GAVE_UP])
     with raises_kind(SWITCHOVER_DID_NOT_START, is_back=True):
-        swap(SESSION, "db")
+        swap(SESSION, "db", 120)
 
 
 @pytest.mark.parametrize(
@@ -129,13 +129,15 @@ def test_a_swap_that_has_not_left_yet_names_the_old_primary(monkeypatch: pytest.
 def test_a_swap_that_fails_on_both_nodes_says_where_the_replicated_files_are(monkeypatch: pytest.MonkeyPatch) -> None:
     nodes_say(monkeypatch, [PRIM, SECOND, WAITS | {"fails": True}], [SECOND, GAVE_UP])
     with raises_kind(SWITCHOVER_DID_NOT_START, me="node1", is_back=False):
-        swap(SESSION, "db")
+        swap(SESSION, "db", 120)
 
 
 def test_an_interrupted_drill_says_that_it_goes_on(ctl, monkeypatch):
     client = Mock(events=Mock(side_effect=[Mock(data={"events": []}), KeyboardInterrupt]))
     monkeypatch.setattr(Session, "client", lambda _: client)
-    assert "the drill goes on; `farmctl events db`" in ctl("drill", "db", "--yes", code=ExitCode.INTERRUPTED).err
+    assert (
+        "the drill goes on; `farmctl events db`" in ctl("module", "drill", "db", "--yes", code=ExitCode.INTERRUPTED).err
+    )
 
 
 def test_pause_on_a_primary_says_how_to_keep_the_standby_from_taking_over(capsys: pytest.CaptureFixture[str]) -> None:
@@ -155,9 +157,8 @@ def test_a_scripts_escapes_do_not_reach_the_terminal(
     client.module.return_value = Answer(module, "node1", now, (), {})
     client.module_output.return_value = Answer({"run": "", "text": said}, "node1", now, (), {})
     monkeypatch.setattr(Session, "client", lambda _: client)
-    show(SESSION, "db")
     output(SESSION, "db")
 
-    printed = capsys.readouterr().out
-    assert printed.count("disk full\\x9b\\x08") == 3
+    printed = checks_table(module, SESSION.style) + capsys.readouterr().out
+    assert printed.count("disk full\\x9b\\x08") == 2
     assert printed.replace("\n", "").isprintable()

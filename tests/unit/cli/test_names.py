@@ -24,15 +24,6 @@ from farmd.findings.catalogue.usage import COMMAND_IS_FOR_ONE_NODE, FORCE_NEEDS_
 from tests.unit.cli.failing import fails
 
 
-@pytest.mark.parametrize(("node", "code"), [("node2", 0), ("nobody", ExitCode.NOT_FOUND)])
-def test_an_old_name_answers_as_the_new_one(ctl, farm, node, code):
-    answers = []
-    for name in ("ready", "undrain"):
-        out, err = ctl(name, node, "--json", code=code)
-        answers.append(json.loads(out or err.splitlines()[-1])["data"])
-    assert answers[0] == answers[1]
-
-
 @pytest.mark.parametrize(
     ("line", "taken"),
     [
@@ -62,13 +53,13 @@ def test_wait_takes_seconds_or_none(line, taken):
     assert got == [taken]
 
 
-@pytest.mark.parametrize("wait", ["--wait 0.01", "--wait --wait-duration 0.01", "--wait-duration 0 --wait"])
+@pytest.mark.parametrize("wait", ["--wait 0.01", "--wait=10ms"])
 def test_status_waits_as_long_as_it_is_told(farm, wait):
     farm.backend.problem("a disk is full")
     assert run(["status", *wait.split()]) == ExitCode.UNHEALTHY
 
 
-@pytest.mark.parametrize(("wait", "code"), [("--wait 0.01", 7), ("--timeout 0", 7), ("--wait 0", 0), ("--no-wait", 0)])
+@pytest.mark.parametrize(("wait", "code"), [("--wait 0.01", 7), ("--wait 0", 0), ("--no-wait", 0)])
 def test_a_drain_waits_as_long_as_it_is_told(farm, wait, code):
     farm.backend.draining = [12] * 1000
     assert run(["drain", "node2", *wait.split()]) == code
@@ -98,24 +89,24 @@ def did(monkeypatch):
         ("switchover db --node node1", "modules.swap", "node1"),
         ("switchover elsewhere", "modules.swap", "node2"),
         ("switchover files --force", "mirrors.swap", None),
-        ("promote db --node node1", "modules.prim", "node1"),
-        ("promote files", "mirrors.promote", None),
+        ("node promote db --node node1", "modules.prim", "node1"),
+        ("node promote files", "mirrors.promote", None),
     ],
 )
 def test_one_command_serves_modules_and_standalone_mirrors(did, line, function, node):
     assert run(line.split()) == 0
     assert [(name, arguments[0].node, arguments[1]) for name, arguments, _ in did.mock_calls] == [
-        (function, node, line.split()[1])
+        (function, node, line.removeprefix("node ").split()[1])
     ]
 
 
 @pytest.mark.parametrize(
     ("line", "kind"),
     [
-        ("promote db --node all", COMMAND_IS_FOR_ONE_NODE),
+        ("node promote db --node all", COMMAND_IS_FOR_ONE_NODE),
         ("switchover db --node all", COMMAND_IS_FOR_ONE_NODE),
         ("switchover db --force", FORCE_NEEDS_STANDALONE),
-        ("promote files --node node2", PROMOTION_IS_LOCAL),
+        ("node promote files --node node2", PROMOTION_IS_LOCAL),
     ],
 )
 def test_what_cannot_be_meant_is_refused(did, line, kind):
@@ -126,7 +117,7 @@ def test_what_cannot_be_meant_is_refused(did, line, kind):
 def test_a_standalone_mirror_needs_no_cluster(did):
     Session.client(None).modules.side_effect = NOT_IN_A_CLUSTER.error(me="server1")
 
-    assert (run(["promote", "files"]), run(["switchover", "files"])) == (0, 0)
+    assert (run(["node", "promote", "files"]), run(["switchover", "files"])) == (0, 0)
     assert [name for name, _, _ in did.mock_calls] == ["mirrors.promote", "mirrors.swap"]
 
 
@@ -139,7 +130,7 @@ def test_logs_reads_the_journal_without_farmd(tmp_path, monkeypatch, capfd):
 
 
 def test_version_needs_no_farmd(ctl, tmp_path):
-    said = ctl("--socket", str(tmp_path / "none"), "version", "--json").out
+    said = ctl("--socket", str(tmp_path / "none"), "node", "version", "--json").out
     assert json.loads(said)["data"] == {"farmctl": __version__, "farmd": None}
 
 

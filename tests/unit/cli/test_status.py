@@ -17,7 +17,7 @@ from farmd.base.phrases import duration
 from farmd.cli.main import run
 from farmd.cli.output import Style, age, table
 from farmd.cli.report.status_text import STATE_COLOURS, StatusText
-from farmd.cli.report.why import decisions as why
+from farmd.cli.report.why import why
 from farmd.client import Answer, Client
 from farmd.diagnosis import diagnose
 from farmd.findings.catalogue.health import CLUSTER_UNHEALTHY, SELF_WITHOUT_LEASE
@@ -362,7 +362,7 @@ def test_wait_ends_when_the_last_node_is_there(ctl, farm, monkeypatch):
     monkeypatch.setattr(farm.backend, "status", status)
     monkeypatch.setattr("farmd.cli.report.status._POLL_S", 0.001)
 
-    output = ctl("status", "--wait", "--wait-duration", "30")
+    output = ctl("status", "--wait", "30")
 
     assert output.err == "waiting: node3 is joining\n"
     assert "healthy" in output.out
@@ -373,7 +373,7 @@ def test_wait_does_not_end_while_a_standby_is_half_copied(farm: Served) -> None:
     mirror = MirrorData(name="db", role="primary", in_sync=False, directory="/db", why="", wanted=True, serving=True)
     witness = farm_status() | {"pairs": {"db": ["node2", "node3"]}}
     farm.backend.current["mirrors"] = [mirror]
-    wait = ["status", "--wait", "--wait-duration", "0"]
+    wait = ["status", "--wait", "0.001"]
 
     assert (run(wait), unhealthy(witness, {"node2": farm.backend.current})) == (3, ["mirror db is not in sync"])
     mirror["in_sync"] = True
@@ -384,7 +384,7 @@ def test_wait_gives_up_with_3(farm: Served) -> None:
     farm.backend.current["lease"]["valid"] = False
 
     fails(
-        ["status", "--wait", "--wait-duration", "0.05"],
+        ["status", "--wait", "0.05"],
         3,
         CLUSTER_UNHEALTHY,
         waited="0.05s",
@@ -402,7 +402,7 @@ def test_wait_may_begin_before_farmd_does(tmp_path: Path) -> None:
 
 
 def test_wait_for_a_farmd_that_never_comes_is_6(tmp_path: Path) -> None:
-    assert run(["--socket", str(tmp_path / "api.sock"), "status", "--wait", "--wait-duration", "0"]) == 6
+    assert run(["--socket", str(tmp_path / "api.sock"), "status", "--wait", "0.001"]) == 6
 
 
 def test_wait_does_not_hide_other_errors(farm: Served) -> None:
@@ -438,6 +438,7 @@ def test_a_decision_is_shown_with_its_rule_and_the_values_that_there_are(values:
     """A condition such as `!(tcp.db == up)` holds because of no value in particular."""
     session, one = MagicMock(), {"at": NOW, "rule": "lone", "action": "wait", "cause": "it holds", "resources": values}
     session.client().module().data = {"decisions": [one], "trouble": "", "waits_for": ""}
+    session.client().stories().data = {"stories": []}
     why(session, "web")
     assert session.print_answer.call_args[0][1].endswith(f" {said}")
 

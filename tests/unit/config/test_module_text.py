@@ -156,9 +156,6 @@ def test_an_edit_that_is_valid_counts_and_can_be_undone(
     assert run(["module", "edit", "web", *where]) == 6
     assert [rule.port for rule in reader.load(farm_toml).rules] == [8443]
 
-    assert run(["module", "undo", "web", *where]) == 6
-    assert [rule.port for rule in reader.load(farm_toml).rules] == [443]
-
 
 def test_an_edit_that_is_wrong_changes_nothing(
     farm_toml: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]

@@ -203,11 +203,11 @@ def test_an_edit_while_farmd_starts_again_is_put_aside_and_the_reload_holds(
         assert "external" not in edited.read_text()
         assert (reader.load(config), engine_of(config)) == (reloaded, engine)
         for _ in range(2):  # Each reload starts another farmd.
-            assert run(["--socket", str(client.path), "reload"]) == ExitCode.FAILED
+            assert run(["--socket", str(client.path), "node", "reload"]) == ExitCode.FAILED
             assert f"NOT reloaded: farmd had put it aside as {edited}" in capsys.readouterr().err
             until("the next one serves", lambda: serves(client))
         config.write_text(config.read_text().replace("port = 81\n", "port = 82\n"))
-        assert run(["--socket", str(client.path), "reload"]) == ExitCode.OK
+        assert run(["--socket", str(client.path), "node", "reload"]) == ExitCode.OK
         assert capsys.readouterr().out.startswith("farm.toml is valid")
         assert [rule["port"] for rule in client.status().data["rules"]] == [82], "the next farmd answers"
 

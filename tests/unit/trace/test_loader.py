@@ -186,10 +186,10 @@ def test_a_kernel_that_hides_its_symbols_is_an_error() -> None:
 def test_wrong_filters_are_usage_errors(
     arguments: list[str], sentence: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert run(["trace", *arguments]) == 2
+    assert run(["debug", "trace", *arguments]) == 2
     assert sentence in capsys.readouterr().err
 
 
 def test_errors_of_the_tracer_are_farmctls(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert run(["trace", "--config", str(tmp_path / "farm.toml")]) == 9
+    assert run(["debug", "trace", "--config", str(tmp_path / "farm.toml")]) == 9
     assert "farm.toml" in capsys.readouterr().err

@@ -27,6 +27,7 @@ from tests.unit.console.browsing import send
 from tests.unit.fake_farmd import FakeFarmd
 
 MEMBERS = [SimpleNamespace(name=name, id=number) for number, name in enumerate("abc")]
+DEPLOY = {"kind": "deploy", "order": {}}
 RESTART = {"kind": "restart", "order": {"module": "web"}}
 
 
@@ -107,7 +108,7 @@ async def test_every_node_names_the_operation_and_refuses_others_and_changes(nod
         with raises_kind(ROLL_BUSY, what="restart of web"):
             await node.operations.refuse_change("")
         with raises_kind(ROLL_BUSY):
-            await node.ask("POST", "/v1/deployments", {})
+            await node.ask("POST", "/v1/operations", DEPLOY)
     await b.save(phase=OperationPhase.DONE)
     assert [await node.codes() for node in nodes] == [[], [], []]
     assert (a.launched, c.launched) == ([], [])
@@ -130,7 +131,7 @@ async def test_a_dead_leader_holds_nothing_up_and_starts_nothing_when_it_is_back
     a.is_up = False
     assert await c.codes() == ["operation-stopped"]
     await c.operations.refuse_change("")
-    await b.ask("POST", "/v1/deployments", {})
+    await b.ask("POST", "/v1/operations", DEPLOY)
     await b.save(phase=OperationPhase.DONE)
     a.boot()
     assert (await a.codes(), len(a.launched)) == (["operation-stopped"], 1)
@@ -160,7 +161,7 @@ async def test_a_planned_reboot_keeps_the_lock_and_the_operation_goes_on(nodes):
     await b.ask("POST", "/v1/operations/restart/resume", {})
     await b.operations.refuse_change("")
     with raises_kind(ROLL_BUSY):
-        await b.ask("POST", "/v1/deployments", {})
+        await b.ask("POST", "/v1/operations", DEPLOY)
     a.boot()
     await a.codes()
     assert ([run.run for run in a.launched], b.launched, b.record.run) == ([1, 2], [], 2)
@@ -180,7 +181,7 @@ async def test_a_stopped_operation_outlasts_one_of_another_kind_and_following_st
     a, b, _ = nodes
     await a.ask("POST", "/v1/operations", RESTART)
     await a.save(state={"finished": ["b"]}, phase=OperationPhase.STOPPED, failure="it is wet")
-    await b.ask("POST", "/v1/deployments", {})
+    await b.ask("POST", "/v1/operations", DEPLOY)
     await b.save(phase=OperationPhase.DONE)
     assert (await b.ask("GET", "/v1/operations/restart")).data["record"]["failure"] == "it is wet"
     assert len(a.launched) == 1
@@ -212,8 +213,6 @@ async def test_the_log_of_a_deployment_by_the_last_release_still_opens(nodes):
     (a.folder / "deployments/001790000000000.txt").write_text("version 2 is published\n")
     (a.folder / "deployments/001790000000000.steps").write_text(json.dumps(step) + "\n")
     a.boot()
-    shown = {"deployment": "001790000000000", "steps": [step], "is_running": False}
-    assert (await a.ask("GET", "/v1/deployments/latest")).data == shown
     assert (await a.ask("GET", "/v1/operations/deploy")).data["steps"] == [step]
 
 

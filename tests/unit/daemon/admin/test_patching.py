@@ -64,8 +64,8 @@ def patching(config, launcher, operations):
 
 
 @pytest.fixture
-def ask(patching, tmp_path):
-    app = api.build(FakeFarmd(tmp_path), patching.routes)
+def ask(patching, operations, tmp_path):
+    app = api.build(FakeFarmd(tmp_path), [*patching.routes, *operations.routes])
 
     async def ask(method, path, body=None):
         status, _, answer = await send(app, method, path, {}, b"" if body is None else json.dumps(body).encode())
@@ -105,19 +105,19 @@ async def test_a_command_that_hangs_is_ended_with_its_children(ask, tmp_path):
     await until(lambda: processes.find(int(pid_file.read_text())) is None)
 
 
-async def test_the_released_routes_begin_show_and_cancel_an_operation(ask, operations):
+async def test_a_node_shows_the_patch_that_it_has_begun(ask, operations):
     with raises_kind(found.PATCH_USAGE):
-        await ask("POST", "/v1/patch", {"command": " "})
+        await ask("POST", "/v1/operations", {"kind": "patch", "order": {"command": " "}})
     assert not (await ask("GET", "/v1/patch"))["begun_at"]
 
-    await ask("POST", "/v1/patch", {"command": "true", "reboot": True})
-    await ask("POST", "/v1/patch/cancel", {})
+    await ask("POST", "/v1/operations", {"kind": "patch", "order": {"command": "true", "reboot": True}})
+    await ask("POST", "/v1/operations/patch/cancel", {})
 
     shown = await ask("GET", "/v1/patch")
     assert (shown["is_running"], shown["is_done"], shown["begun_at"][:10]) == (True, False, utc_text()[:10])
     assert operations.book.find(shown["operation"]).request == "cancel"
     with raises_kind(found.PATCH_RUNS):
-        await ask("POST", "/v1/patch", {"reboot": True})
+        await ask("POST", "/v1/operations", {"kind": "patch", "order": {"reboot": True}})
 
 
 def store_former_patch(folder, **fields):
@@ -162,7 +162,7 @@ async def test_a_stored_patch_is_adopted_when_its_process_has_ended_and_resumed_
 
     launcher.units.clear()
     await patching.poll()
-    await ask("POST", "/v1/patch/resume", {})
+    await ask("POST", "/v1/operations/patch/resume", {})
     await patching.poll()
 
     (record,) = operations.book.records
@@ -172,16 +172,6 @@ async def test_a_stored_patch_is_adopted_when_its_process_has_ended_and_resumed_
         True,
         ["a"],
     )
-
-
-async def test_a_forgotten_patch_is_no_warning_also_after_a_restart(patching, operations, ask, tmp_path):
-    store_former_patch(tmp_path, failure="it has failed")
-    await patching.poll()
-
-    await ask("POST", "/v1/patch/forget", {})
-    await patching.poll()
-
-    assert operations.book.open == []
 
 
 @pytest.mark.parametrize(

@@ -39,8 +39,8 @@ def texts(packed: bytes) -> dict[str, str]:
 def test_farmctl_writes_what_a_server_says(tmp_path: Path) -> None:
     file = tmp_path / "support.tar.gz"
     with serving(tmp_path) as farm:
-        assert run(["--socket", str(farm.path), "support", str(file)]) == 0
-        assert run(["--socket", str(farm.path), "support", str(file)]) == 8  # It overwrites nothing.
+        assert run(["--socket", str(farm.path), "debug", "support", str(file)]) == 0
+        assert run(["--socket", str(farm.path), "debug", "support", str(file)]) == 8  # It overwrites nothing.
     found = texts(file.read_bytes())
     assert "cluster web as node1 sees it" in found["node1/status.txt"]
     assert "Linux" in found["node1/system.txt"]

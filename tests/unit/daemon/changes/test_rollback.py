@@ -8,12 +8,11 @@ import shutil
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock, MagicMock, Mock, patch
+from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 
 from farmd.apps.translation import module_changes
-from farmd.cli.module.authoring import undo
 from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
 from farmd.config.app.reader import parse_app
 from farmd.config.farm.values import Timing
@@ -40,8 +39,6 @@ from farmd.findings.catalogue.changes import (
 )
 from farmd.findings.catalogue.revisions import (
     LAST_CHANGE_UNDONE,
-    MODULE_CHANGE_UNDONE,
-    MODULE_ROLLBACK_REVIVES_MIRROR,
     REVISION_TAKEN_BACK,
 )
 from farmd.findings.catalogue.timing import TIMING_SHORTER
@@ -373,14 +370,12 @@ def test_a_module_whose_file_has_got_an_error_is_removed(tmp_path: Path) -> None
         assert (order(cluster, module="db"), module.exists()) == (3, False)
 
 
-def test_neither_rollback_nor_undo_brings_a_mirror_module_back(tmp_path: Path) -> None:
+def test_no_rollback_brings_a_mirror_module_back(tmp_path: Path) -> None:
     cluster, _ = before_a_database(tmp_path, 80)
     order(cluster)
     order(cluster, module="db")
     with raises_variant(ROLLBACK_REVIVES_MIRROR, module="db"):
         order(cluster, revision=2)
-    with raises_variant(MODULE_ROLLBACK_REVIVES_MIRROR, module="db"):
-        undo(MagicMock(), "db", cluster.keepers["node0"].farm_toml)
 
 
 def test_each_unapplied_edit_of_a_module_is_kept_and_named(tmp_path: Path) -> None:
@@ -394,32 +389,6 @@ def test_each_unapplied_edit_of_a_module_is_kept_and_named(tmp_path: Path) -> No
 
     assert folder.edits_aside(farm_toml) == [kept]
     assert [one.read_text() for one in sorted(kept.glob("web/*"))] == ["# two", "# one"]
-
-
-def test_a_modules_earlier_version_is_one_that_was_applied(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster, text = started(tmp_path), 'mode = "farm"\nservices = ["web"]\n'
-    farm_toml = cluster.keepers["node1"].farm_toml
-    for version in ("# one", "# two"):
-        files = replace(
-            cluster.files("node0"), modules={"web/module.toml": StoredFile((text + version).encode(), False)}
-        )
-        if version == "# two":
-            (farm_toml.parent / "modules/web/module.toml").write_text(f"{text}# a draft")
-        asyncio.run(cluster.change("node0", files, "ops", version))
-
-    monkeypatch.setattr(folder, "archive_of", lambda _: cluster.keepers["node1"].archive)
-    with folder.earlier_module(farm_toml, "web") as before:
-        assert (before / "module.toml").read_text().endswith("# one")
-    (farm_toml.parent / "modules/web/module.toml").write_text(f"{text}# a draft")
-    with folder.earlier_module(farm_toml, "web") as before:
-        assert (before / "module.toml").read_text().endswith("# two")
-
-    archive = cluster.keepers["node1"].archive
-    one, two = (each.revision for each in archive.all()[-2:])
-    archive.add(replace(two, number=two.number + 1, files=one.files, is_undo=True))
-    folder.put(one.files, farm_toml)
-    with raises_variant(MODULE_CHANGE_UNDONE, module="web"), folder.earlier_module(farm_toml, "web"):
-        pass
 
 
 def test_a_second_rollback_does_not_bring_an_unconfirmed_change_back(waiting: Cluster) -> None:

@@ -63,7 +63,7 @@ async def test_only_a_modules_mirror_offers_the_orders_of_a_module(tmp_path: Pat
     agent = _agent(tmp_path, has_module=has_module, serves=False)
     await program._stop_by_signal(agent)
     for text in (agent.publish_event.call_args.args[0].text, guard_mounts._notice(agent.config, agent.folder)):
-        offers_mirror = "`farmctl mirror " in text or "`farmctl promote " in text
+        offers_mirror = "`farmctl mirror " in text or "`farmctl node promote " in text
         assert ("`farmctl module " in text, offers_mirror) == (has_module, not has_module)
 
 
