@@ -110,6 +110,7 @@ async def configuration_page(poller: ClusterPoller, visit: Visit, wanted: PageAd
         raise NO_MODULE_TO_EDIT.error(module=module)
     values = {
         "current": current["revision"],
+        "confirm_left_s": max(0, int(current.get("confirm_left_s") or 0)),
         "module": module,
         "modules": list(modules),
         "text": modules[module] if module else current["farm_toml"],

@@ -26,7 +26,7 @@ from farmd.console.views.comparison import comparison
 from farmd.console.views.replicas import replica_pair
 from farmd.console.views.shared_paths import path_facts
 from farmd.console.views.timeline import MOST_LINES, SPANS_S, NodeHistory, chart
-from farmd.console.visit import ClusterPoller, Visit, with_old_events
+from farmd.console.visit import ClusterPoller, Visit
 from farmd.findings.catalogue.console import (
     NO_PAGE_OF_NODE,
     NO_PAGE_OF_SERVICE,
@@ -193,7 +193,7 @@ async def events_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress) 
     seen = await poller.poll(visit)
     find, only = wanted.query.get("find", ""), wanted.query.get("only", "")
     if find or only:
-        seen = await with_old_events(seen, visit)
+        seen = await poller.with_old_events(visit, seen)
     days = eventlist.grouped_by_day(eventlist.event_lines(seen, find, only=only))
     values = {"days": days, "find": find, "only": only, "kinds": list(eventlist.KINDS)}
     return Page("events.html", say("events.title", farm=seen.farm), seen, "events", values)
@@ -203,7 +203,7 @@ async def story_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -
     """Build the page of one story, which tells why something failed over."""
     seen = await poller.poll(visit)
     story_data = (await visit.get(f"/v1/stories/{quote(wanted.path['name'], safe='')}")).data
-    answers = storypage.answers(story_data)
+    answers = storypage.answers(seen, story_data)
     values = {
         "story": storypage.with_merged_columns(story_data),
         "budget": storypage.budget(story_data["budget"]),

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import hashlib
+import time
 from collections.abc import Mapping
 from functools import cache
 from pathlib import Path
@@ -109,6 +110,7 @@ def _templates() -> Environment:
         say=say, moment=moment, count=count, quote=lambda text: quote(text, safe=""), assets=digest[:12]
     )
     templates.globals["manual_href"] = manual_href
+    templates.globals["zone"] = lambda: time.strftime("%Z")
     templates.template_class = ProseTemplate
     templates.filters["ended"] = ended
     return templates

@@ -164,6 +164,12 @@ class Seen:
         status = self.of(node)
         return status is None or status["lease"]["valid"]
 
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether the node that was asked hears too few others to know who serves. They may be down, or it alone."""
+        present, _, needed = self.votes
+        return present < needed and not any(status["lease"]["valid"] for status in self.everybody())
+
     def sentence(self, text: str, *names: str) -> str:
         """Return `text` with a capital first letter, unless its first word is a name that must keep its spelling.
 
@@ -205,6 +211,11 @@ class Seen:
             self.health.problems, key=lambda problem: faults.index(problem) if problem in faults else len(faults)
         )
         return [(problem["reported_by"][0] or self.asked, problem) for problem in problems]
+
+
+def has_clients(member: MemberData) -> bool:
+    """Return whether `member` gets new clients. A drained node does if no other node can serve them."""
+    return any(part["buckets"] for part in member["groups"])
 
 
 def group_share(member: MemberData, group: str) -> GroupShare | None:

@@ -15,7 +15,16 @@ from starlette.responses import RedirectResponse, Response
 from starlette.routing import Route
 
 from farmd.base.errors import FarmError, NotPermitted
-from farmd.console.visit import AsksFarmd, ask, client_of, form_of, html_response, is_same_origin, set_session_cookie
+from farmd.console.visit import (
+    AsksFarmd,
+    ask,
+    client_of,
+    form_of,
+    html_response,
+    is_same_origin,
+    session_of,
+    set_session_cookie,
+)
 from farmd.findings.catalogue.other_systems import PROVIDER_DENIES_LOGIN
 
 _COOKIE = "__Host-farmd-openid"
@@ -55,12 +64,21 @@ class SignIn:
         return await self._login_form(request, to)
 
     async def _logout(self, request: Request) -> Response:
-        """Handle `/logout`: clear the session's cookie, unless another site sent the request, and
-        redirect to `/login`.
+        """Handle `/logout`: end the session on all nodes, clear its cookie, and redirect to `/login`.
+
+        Another site's request changes nothing. If farmd cannot end the session, the cookie stays for another try.
         """
         response = RedirectResponse("/login", 303)
-        if is_same_origin(request):
-            set_session_cookie(response, "")
+        if not is_same_origin(request):
+            return response
+        try:
+            if session := session_of(request):
+                await ask(self._farmd, "DELETE", "/v1/session", session=session, client=client_of(request))
+        except NotPermitted:
+            pass  # It has ended already.
+        except FarmError as error:
+            return html_response(self._templates.get_template("still-signed-in.html").render(error=error), 503)
+        set_session_cookie(response, "")
         return response
 
     async def _openid(self, request: Request) -> Response:

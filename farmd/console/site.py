@@ -28,17 +28,19 @@ from farmd.console.visit import (
     AsksFarmd,
     Visit,
     client_of,
+    form_of,
     html_response,
+    is_same_origin,
     visit_of,
 )
-from farmd.findings.catalogue.console import NO_SUCH_PAGE
+from farmd.findings.catalogue.console import NO_SUCH_PAGE, SIGNED_OUT
 from farmd.model.runtime.callers import AccessRole
 
 _KINDS = {".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
 _LIVE = re.compile(r"<!--live (\w+)-->(.*?)<!--/live-->", re.DOTALL)
 _STATUS = {"not-found": 404, "not-permitted": 403, "refused": 409, "bad-request": 400}
 _EVERY_S = 1.0
-_SESSION_S = 30.0
+_TICKET_S = 30.0
 
 _Shown = tuple[str, str, AccessRole]
 
@@ -75,6 +77,8 @@ class Console:
         async def guarded(request: Request) -> Response:
             """Call the handler, and turn a FarmError into the error page with a fitting HTTP status."""
             try:
+                if method == "POST" and (unsent := await self._keep_unsent_text(request)):
+                    return unsent
                 return await answer(request)
             except FarmError as error:
                 status = _STATUS.get(error.code, 503)
@@ -83,6 +87,16 @@ class Console:
                 )
 
         return Route(path, guarded, methods=[method])
+
+    async def _keep_unsent_text(self, request: Request) -> Response | None:
+        """Return a page that gives an editor's text back, if the session has ended; None if the form may be handled."""
+        if not is_same_origin(request) or await visit_of(self._farmd, request) is not None:
+            return None
+        is_upload = request.headers.get("content-type", "").startswith("multipart/")
+        form = {} if is_upload else await form_of(request)
+        if "text" not in form:
+            raise SIGNED_OUT.error()
+        return html_response(self._renderer.templates.get_template("unsent.html").render(form=form), 403)
 
     # -- pages ----------------------------------------------------------------------------------------------------
 
@@ -119,47 +133,48 @@ class Console:
 
     async def _live(self, request: Request) -> Response:
         """Handle `/live`: stream updates of the page `?at=` as server-sent events, or tell the browser that the session
-        ended.
+        has ended. Without `?at=` only the session is watched. `?role=` is the role for which the page was made.
         """
         try:
             visit = await visit_of(self._farmd, request)
         except FarmError:  # After an end the browser connects again, after an error status it does not.
             return Response("retry: 1000\nevent: trouble\ndata:\n\n", media_type="text/event-stream", headers=HEADERS)
-        if visit is None:
+        if visit is None or visit.role != request.query_params.get("role", visit.role):
             return Response("event: ended\ndata:\n\n", media_type="text/event-stream", headers=HEADERS)
-        where = urlsplit(request.query_params.get("at", "/"))
-        stream = self._stream_updates(request, visit, where.path, dict(parse_qsl(where.query)))
-        return StreamingResponse(stream, media_type="text/event-stream", headers=HEADERS)
+        return StreamingResponse(self._stream_updates(request, visit), media_type="text/event-stream", headers=HEADERS)
 
-    async def _stream_updates(
-        self, request: Request, visit: Visit, path: str, query: Mapping[str, str]
-    ) -> AsyncIterator[str]:
-        """Yield a server-sent event each second: the live parts of the page at `path` if they changed, else a
-        keep-alive.
+    async def _stream_updates(self, request: Request, visit: Visit) -> AsyncIterator[str]:
+        """Yield a server-sent event each second: the page's live parts if they changed, else a keep-alive.
 
-        Also sends tickets for the other nodes' consoles, and ends when the session ends or its role changes.
+        Also sends tickets for the other nodes' consoles. Ends when the session ends or its role changes.
         """
-        sent, ticket, checked_s = "", "", -math.inf
+        where = urlsplit(request.query_params.get("at", ""))
+        sent, ticket_s = "", -math.inf
         while True:
+            made_s, parts, trouble = time.monotonic(), "{}", ""
             try:
-                if time.monotonic() - checked_s > _SESSION_S:
-                    checked_s = time.monotonic()
-                    now = await visit_of(self._farmd, request)
-                    if now is None or now.role is not visit.role:
-                        yield "event: ended\ndata:\n\n"
-                        return
-                    ticket = await visit.ticket(client_of(request))
-                made_s, parts = await self._live_parts(visit, path, query)
-                yield "data: {}\n\n" if parts == sent else f"data: {parts}\n\n"
-                sent = parts
-                if ticket:
-                    yield f"event: ticket\ndata: {ticket}\n\n"
-                    ticket = ""
-                # Browsers ask for them again when they are due, so none shows old ones.
-                await asyncio.sleep(max(0.01, made_s + _EVERY_S - time.monotonic()))
+                if where.path:
+                    made_s, parts = await self._live_parts(visit, where.path, dict(parse_qsl(where.query)))
             except FarmError as error:
-                yield f"event: trouble\ndata: {json.dumps(str(error))}\n\n"
-                await asyncio.sleep(_EVERY_S)
+                trouble = str(error)
+            try:
+                # The parts may have been made for another user, so each update needs its own check.
+                now = await visit_of(self._farmd, request)
+                if now is None or now.role is not visit.role:
+                    yield "event: again\ndata:\n\n"  # The browser may have a newer cookie. If not, it is told then.
+                    return
+                if not trouble:
+                    yield "data: {}\n\n" if parts == sent else f"data: {parts}\n\n"
+                    sent = parts
+                if time.monotonic() - ticket_s > _TICKET_S:
+                    yield f"event: ticket\ndata: {await visit.ticket(client_of(request))}\n\n"
+                    ticket_s = time.monotonic()
+            except FarmError as error:
+                trouble = str(error)
+            if trouble:
+                yield f"event: trouble\ndata: {json.dumps(trouble)}\n\n"
+            # Browsers ask for the parts again when they are due, so none shows old ones.
+            await asyncio.sleep(_EVERY_S if trouble else max(0.01, made_s + _EVERY_S - time.monotonic()))
 
     async def _live_parts(self, visit: Visit, path: str, query: Mapping[str, str]) -> tuple[float, str]:
         """Return when the self-updating parts of the page at `path` were rendered (monotonic time), and their JSON.

@@ -49,7 +49,7 @@ def count(key: str, number: int) -> str:
 
 
 def moment(at: str | None, now: str | None = None) -> str:
-    """Format the RFC 3339 time `at` as the local time of day, with the date unless it is on the day of `now`.
+    """Format the RFC 3339 time `at` as the local time of day and its zone, with the date unless that is `now`'s.
 
     `now` defaults to the present. Return "" if `at` is None or empty.
     """
@@ -57,5 +57,5 @@ def moment(at: str | None, now: str | None = None) -> str:
         return ""
     then = datetime.fromisoformat(at).astimezone()
     today = datetime.fromisoformat(now or utc_text()).astimezone().date()
-    clock = then.strftime("%H:%M")
+    clock = then.strftime("%H:%M %Z")
     return clock if then.date() == today else f"{then.day} {say('month.' + str(then.month))}, {clock}"

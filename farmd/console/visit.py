@@ -66,6 +66,8 @@ class Visit:
         self.role = role
         self.renewed = renewed
         """The session token with its lifetime extended by this request, to be sent back to the browser."""
+        self.has_posted = False
+        """Whether the request sends a form. An editor on the answering page then holds text that is stored nowhere."""
         self._farmd = farmd
         self._session = session
 
@@ -136,16 +138,23 @@ async def ask(
         raise
 
 
+def session_of(request: Request) -> str:
+    """Return the session in the cookie of `request`, unchecked; "" if there is none."""
+    session = request.cookies.get(COOKIE, "")
+    return session if session.isprintable() else ""  # Quoted cookies may have any character.
+
+
 async def visit_of(farmd: AsksFarmd, request: Request) -> Visit | None:
     """Return the logged-in user who sent `request`, or None if its cookie holds no valid session."""
-    session = request.cookies.get(COOKIE)
-    if not session or not session.isprintable():  # Quoted cookies may have any character.
+    if not (session := session_of(request)):
         return None
     try:
         login = (await ask(farmd, "GET", "/v1/session", session=session)).data
     except NotPermitted:
         return None
-    return Visit(farmd, session, login["session"], login["name"], AccessRole(login["role"]))
+    visit = Visit(farmd, session, login["session"], login["name"], AccessRole(login["role"]))
+    visit.has_posted = request.method == "POST"
+    return visit
 
 
 def html_response(html: str, status: int = 200, rules: str = RULES) -> HTMLResponse:
@@ -228,6 +237,8 @@ class ClusterPoller:
         self._one_at_a_time = asyncio.Lock()
         self._last: dict[bool, tuple[float, Seen]] = {}
         """The last poll and its time, by whether an administrator made it: only theirs has the private texts."""
+        self._old_events: dict[tuple[bool, str], list[EventData]] = {}
+        """Each node's events for searches, also by whether an administrator fetched them."""
         self._histories: dict[str, tuple[float, ClusterHistory]] = {}
 
     async def poll(self, visit: Visit) -> Seen:
@@ -261,12 +272,24 @@ class ClusterPoller:
                 history.update(node, data, now_s)
         return history
 
+    async def with_old_events(self, visit: Visit, seen: Seen) -> Seen:
+        """Return `seen` with the last thousand events of each node that answers, for a search of the events.
 
-async def with_old_events(seen: Seen, visit: Visit) -> Seen:
-    """Return `seen` with the last thousand events of each node that answers, for a search of the events."""
-    answers = await visit.get_of_nodes(seen, seen.events, f"events?after=-{_SEARCHED}&limit={_SEARCHED}", _SEARCH_S)
-    old = {node: data["events"] for node, data in answers.items()}
-    return replace(seen, events={**seen.events, **old})
+        An open page searches each second. So a node is asked only if `seen` does not continue its kept events.
+        """
+        is_admin = visit.role is AccessRole.ADMIN
+        events, missing = dict(seen.events), []
+        for node, latest in seen.events.items():
+            kept = self._old_events.get((is_admin, node), [])
+            if latest and latest[0] in kept:
+                events[node] = [*kept[: kept.index(latest[0])], *latest][-_SEARCHED:]
+            elif latest:
+                missing.append(node)
+        answers = await visit.get_of_nodes(seen, missing, f"events?after=-{_SEARCHED}&limit={_SEARCHED}", _SEARCH_S)
+        events |= {node: data["events"] for node, data in answers.items()}
+        unanswered = set(missing) - answers.keys()
+        self._old_events |= {(is_admin, node): list(log) for node, log in events.items() if node not in unanswered}
+        return replace(seen, events=events)
 
 
 async def _poll_nodes(visit: Visit) -> Seen:

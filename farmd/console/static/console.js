@@ -4,14 +4,18 @@ const STALE_MS = 3500;
 const GONE_MS = 8000;
 const SILENT_MS = 60000; // The server answers, but its farmd does not: it may just be starting again.
 const TYPED_MS = 300;
+const SIGN_IN_MS = 1000;
 const HIDDEN_MS = 10000;
 const live = document.querySelector(".live");
+const main = document.querySelector("main");
+const ended = document.querySelector(".ended");
+const isLive = document.querySelector("[data-live]") !== null;
 const old = document.querySelector(".old");
 let heard = Date.now();
 let reached = heard;
 let shown = heard;
 
-const clock = (time) => new Date(time).toLocaleTimeString([], { hour: "2-digit", minute: "2-digit", second: "2-digit", hourCycle: "h23" });
+const clock = (time) => new Date(time).toLocaleTimeString([], { hour: "2-digit", minute: "2-digit", second: "2-digit", hourCycle: "h23", timeZoneName: "short" });
 
 const wordsOf = (part) => part.textContent.replace(/[\d.,:]+/g, "");
 
@@ -26,6 +30,9 @@ function replace(name, html) {
   const fresh = holder.content.firstElementChild;
   if (!part || !fresh || part.querySelector(".menu[open]")) return;
   received.set(name, html);
+  // A countdown ticks in its place: a button that is replaced loses the click.
+  const timer = part.querySelector("[role=timer]");
+  if (timer) timer.textContent = fresh.querySelector("[role=timer]")?.textContent;
   if (part.outerHTML === fresh.outerHTML) return;
   const place = [...part.querySelectorAll("a, button")].indexOf(document.activeElement);
   part.replaceWith(fresh);
@@ -48,6 +55,7 @@ function showTab({ title, icon: name }) {
 
 function hear(event) {
   heard = reached = Date.now();
+  ended.hidden = true;
   const news = JSON.parse(event.data);
   if (news.title) tab = { title: news.title, icon: news.tab };
   showTab(tab);
@@ -60,15 +68,30 @@ const aim = (event) => {
   for (const link of old.querySelectorAll("a")) link.href = new URL(`/login?${query}`, link.href);
 };
 
+const hasUnsavedText = () => [...main.querySelectorAll(".editor textarea")].some((text) => "posted" in main.dataset || text.value !== text.defaultValue);
+
+// The session is over, or has another role. What somebody has typed stays, until he has signed in again in another tab.
+function end() {
+  news.close();
+  if (!hasUnsavedText()) return location.replace(location.pathname + location.search); // A reload would post again.
+  if (ended.hidden) {
+    ended.hidden = false;
+    ended.scrollIntoView();
+  }
+  heard = reached = Date.now();
+  next = setTimeout(listen, SIGN_IN_MS);
+}
+
 let news, next;
 function listen() {
   clearTimeout(next);
   news?.close();
   // The browser connects again by itself when the link breaks.
-  news = new EventSource(`/live?at=${encodeURIComponent(location.pathname + location.search)}`);
+  news = new EventSource(`/live?${new URLSearchParams({ at: isLive ? location.pathname + location.search : "", role: main.dataset.role })}`);
   news.onopen = () => received.clear();
   news.onmessage = hear;
-  news.addEventListener("ended", () => location.reload());
+  news.addEventListener("ended", end);
+  news.addEventListener("again", listen);
   news.addEventListener("ticket", aim);
   news.addEventListener("trouble", () => (reached = Date.now()));
   for (const last of ["ticket", "trouble"]) news.addEventListener(last, rest);
@@ -87,7 +110,7 @@ async function goOn() {
   looking = true;
   setTimeout(() => (looking = false), GONE_MS);
   listen(); // Nobody tells the browser that a server has lost its power: the old connection would stay open.
-  if (document.activeElement.matches("input, textarea")) return;
+  if (document.activeElement.matches("input, textarea") || hasUnsavedText()) return;
   for (const { href } of old.querySelectorAll("a")) {
     try {
       await fetch(new URL("/static/good.svg", href), { mode: "no-cors", cache: "no-store", signal: AbortSignal.timeout(2000) });
@@ -107,7 +130,7 @@ function checkFreshness() {
   if (document.hidden) return;
   const quietMs = (since) => Date.now() - Math.max(since, shown);
   const stale = quietMs(heard) > STALE_MS;
-  const word = (stale ? live.dataset.staleWord : live.dataset.liveWord).replace("{at}", clock(heard));
+  const word = (stale ? live.dataset.staleWord : ended.hidden ? live.dataset.liveWord : ended.querySelector("h2").textContent).replace("{at}", clock(heard));
   const label = live.querySelector("span");
   if (label.textContent !== word) label.textContent = word;
   if (quietMs(reached) > GONE_MS || quietMs(heard) > SILENT_MS) goOn();
@@ -118,14 +141,12 @@ function checkFreshness() {
   }
 }
 
-if (document.querySelector("[data-live]")) {
+listen();
+if (isLive) setInterval(checkFreshness, 500);
+document.addEventListener("visibilitychange", () => {
+  shown = Date.now();
   listen();
-  setInterval(checkFreshness, 500);
-  document.addEventListener("visibilitychange", () => {
-    shown = Date.now();
-    listen();
-  });
-}
+});
 
 // The editor's line numbers follow its text. The lines that the page names as errors are marked.
 const file = document.querySelector(".editor textarea");

@@ -148,7 +148,7 @@ def _slab(seen: Seen, service: Service, member: MemberData) -> Slab:
         if service.kind is ServiceKind.MODULE and _is_light(seen, service.name):
             return Slab("")
         since = say("state.since", at=moment(member["since"], seen.at)) if member["since"] else ""
-        return Slab("gone", say("state.silent"), since)
+        return Slab("gone", say("state.unheard" if seen.is_cut_off else "state.silent"), since)
     if service.kind is ServiceKind.MIRROR and replicas is not None:
         mirror = dict(mirrors(seen, service.name)).get(member["name"])
         return Slab("") if mirror is None else _mirror_slab(mirror, replicas)
@@ -182,19 +182,21 @@ def _is_light(seen: Seen, module: str) -> bool:
 def _share_slab(member: MemberData, group: str) -> Slab:
     """Return the board's cell with the share of `group`'s clients that the node `member` serves.
 
-    The cell says instead that the node is draining, is drained or has no clients. It is empty if the node is not in the
-    group.
+    Without a share it says that the node is draining, is drained or has no clients. It is empty if the node is not in
+    the group.
     """
     left = "" if member["connections"] is None else say("state.left", n=count("connection", member["connections"]))
+    part = group_share(member, group)
+    if part is not None and part["buckets"]:
+        is_drained = member["state"] in (MemberState.DRAINING, MemberState.DRAINED)
+        note = say("state.last_resort" if is_drained else "state.clients")
+        return Slab("serves", f"{part['share']:.0%}".replace("%", " %"), note, is_by_view=not is_drained)
     if member["state"] == MemberState.DRAINING:
         return Slab("busy", say("state.drains"), left)
     if member["state"] == MemberState.DRAINED:
         return Slab("waits", say("state.drained"))
-    part = group_share(member, group)
     if part is None:
         return Slab("")
-    if part["buckets"]:
-        return Slab("serves", f"{part['share']:.0%}".replace("%", " %"), say("state.clients"), is_by_view=True)
     return Slab("waits", say("state.no_clients"), part.get("hindrance", "").replace("-", " "), is_by_view=True)
 
 

@@ -5,12 +5,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from farmd.console.seen import Seen
+from farmd.console.seen import Seen, has_clients
 from farmd.console.texts import abbreviated_list, count, moment, say
 from farmd.console.views.board import Statement, services, slabs, state_of
 from farmd.console.views.overview import (
     after_a_loss,
     at_risk,
+    cut_off,
     failure_outcome_text,
     no_spare_vote,
     node_href,
@@ -24,6 +25,8 @@ from farmd.diagnosis import ServiceState
 from farmd.model.answers import MemberData
 from farmd.model.cluster.nodes import SILENT, MemberState, Role
 
+_DRAINED = (MemberState.DRAINING, MemberState.DRAINED)
+
 
 def answers(seen: Seen, member: MemberData) -> list[Statement]:
     """Return the headline statements of the page of the node `member`, from the cluster's snapshot `seen`.
@@ -32,6 +35,8 @@ def answers(seen: Seen, member: MemberData) -> list[Statement]:
     is gone, who took over its clients, and that it should be switched on.
     """
     name, words = member["name"], state_of(member, seen.at)
+    if seen.is_cut_off:
+        return _cut_off_answers(seen, member)
     if member["state"] in SILENT:
         gone = say("nodepage.gone_detail", at=moment(member["since"], seen.at))
         return [
@@ -47,29 +52,38 @@ def answers(seen: Seen, member: MemberData) -> list[Statement]:
         first = Statement("served", "good", say("overview.witness", name=name), words)
     elif name == seen.asked and not seen.has_lease(name):
         first = without_quorum(seen)
-    elif any(part["buckets"] for part in member["groups"]):
+    elif has_clients(member):
         first = Statement("served", "good", say("nodepage.fine", node=name), detail)
     else:
         first = Statement("ready", "warn", say("nodepage.not_serving", node=name), detail)
     return [first, _if_it_fails(seen, member), _next_step(seen, member)]
 
 
+def _cut_off_answers(seen: Seen, member: MemberData) -> list[Statement]:
+    """Return the statements of a console that cannot see the others: they claim nothing of who serves there."""
+    loss = after_a_loss(seen)
+    if member["state"] not in SILENT:
+        return [cut_off(seen), *([] if loss is None else [loss])]
+    name = member["name"]
+    unknown = Statement("ready", "warn", say("nodepage.unknown", node=name), say("nodepage.unknown_detail"))
+    return [cut_off(seen), unknown, Statement("next", "", say("overview.look_at", node=name), runbook="node-lost")]
+
+
 def role(seen: Seen, member: MemberData) -> str:
     """Describe what the node `member` does for the cluster now: it serves, votes, idles, is cut off or is away."""
     if member["state"] in SILENT:
-        return say("nodepage.role_away")
+        return say("nodepage.role_unknown", node=seen.asked) if seen.is_cut_off else say("nodepage.role_away")
     if member["role"] == Role.WITNESS:
         return say("nodepage.role_witness")
     if not seen.has_lease(member["name"]):
         return say("nodepage.role_cut")
-    return say("nodepage.role_node" if any(part["buckets"] for part in member["groups"]) else "nodepage.role_idle")
+    return say("nodepage.role_node" if has_clients(member) else "nodepage.role_idle")
 
 
 def _taken_over(seen: Seen) -> Statement:
     """Return the statement on which nodes have taken over a silent node's clients, or which services are down."""
-    others = [
-        member["name"] for member in seen.living if member["state"] == MemberState.UP and seen.has_lease(member["name"])
-    ]
+    serving = (member for member in seen.living if member["state"] == MemberState.UP or has_clients(member))
+    others = [member["name"] for member in serving if seen.has_lease(member["name"])]
     if not others:
         return Statement("copies1", "bad", say("nodepage.not_taken"))
     if down := titles(seen, ServiceState.DOWN):
@@ -91,6 +105,8 @@ def _if_it_fails(seen: Seen, member: MemberData) -> Statement:
     if member["role"] == Role.WITNESS:
         return Statement("copies2", "good", say("nodepage.if_fails_witness"))
     others = [other["name"] for other in seen.living if other != member and other["state"] == MemberState.UP]
+    if not others:  # Drained nodes are the last resort.
+        others = [other["name"] for other in seen.living if other != member and other["state"] in _DRAINED]
     if not others:
         return Statement("copies1", "warn", say("nodepage.if_fails_none"))
     if names := at_risk(seen, member["name"]):
@@ -112,16 +128,18 @@ def _next_step(seen: Seen, member: MemberData) -> Statement:
     if name == seen.asked and not seen.has_lease(name) and (loss := after_a_loss(seen)) is not None:
         return loss
     about = [reported for _, reported in seen.problems() if name in reported["about"]]
-    for problem in status["problems"] or about:
-        if seen.only_says_lost(problem):
-            continue  # The lost node's own page reports that.
+    for problem in (*status["problems"], *about):
+        if problem.get("node", name) != name:
+            continue  # That node's own page reports it.
         return repair_statement(seen, name, problem, node_href(name))
     if _is_needed(seen, member):
         return Statement("next", "", say("nodepage.leave_on"), say("nodepage.leave_on_detail"))
     primary_of = next((replicas.name for replicas in replica_pairs(seen) if replicas.primary == name), "")
-    if primary_of and state in (MemberState.DRAINED, MemberState.DRAINING):
+    if primary_of and state in _DRAINED:
         says = say("nodepage.still_primary", module=primary_of)
         return Statement("next", "", says, say("nodepage.still_primary_detail"))
+    if state in _DRAINED and has_clients(member):
+        return Statement("next", "", say("nodepage.leave_on"), say("nodepage.last_resort_detail"))
     if state == MemberState.DRAINED:
         says = say("nodepage.may_switch_off", node=name)
         return Statement("next", "", says, say("nodepage.may_switch_off_detail"))

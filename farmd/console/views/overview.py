@@ -78,6 +78,8 @@ def _who_serves(seen: Seen) -> Statement:
 
     The statement also reports a missing quorum, and lost or slow nodes.
     """
+    if seen.is_cut_off:
+        return cut_off(seen)
     if seen.living and not any(seen.has_lease(member["name"]) for member in seen.living):
         return without_quorum(seen)
     if down := titles(seen, ServiceState.DOWN):
@@ -106,6 +108,18 @@ def _who_serves(seen: Seen) -> Statement:
     }:
         return Statement("served", "warn", say("overview.slow", nodes=abbreviated_list(sorted(slow))), detail)
     return Statement("served", "warn" if risky else "good", say("overview.running"), detail)
+
+
+def cut_off(seen: Seen) -> Statement:
+    """Return the statement that the node which was asked cannot see the others, and so cannot tell who serves."""
+    present, whole, needed = seen.votes
+    unseen = [member for member in seen.status["members"] if member["state"] in SILENT]
+    is_alone = len(unseen) + 1 == len(seen.status["members"])
+    says = say("overview.cut_off" if is_alone else "overview.cut_off_from", node=seen.asked, nodes=_names(unseen))
+    detail = say("overview.no_quorum_detail", present=present, all=whole, needed=needed)
+    return Statement(
+        "down", "bad", says, f"{say('overview.no_quorum', node=seen.asked)}. {detail}", runbook="no-quorum"
+    )
 
 
 def without_quorum(seen: Seen) -> Statement:

@@ -13,6 +13,8 @@ from farmd.console.views import story
 from farmd.console.views.board import Service, ServiceKind, Slab, Statement, slabs
 from farmd.console.views.charts import Curve, curve
 from farmd.console.views.overview import (
+    after_a_loss,
+    cut_off,
     data_warning,
     failure_outcome_text,
     lagging,
@@ -41,6 +43,9 @@ def answers(seen: Seen, service: Service) -> list[Statement]:
     if (replicas := replica_pair(seen, service.name)) is not None and replicas.is_new:
         first = Statement("ready", "warn", say("data.nobody_yet"), say("data.nobody_yet_detail"))
         return [first, Statement("next", "", say("data.whose", name=service.title), say("data.whose_detail"))]
+    if seen.is_cut_off:
+        loss = after_a_loss(seen)
+        return [cut_off(seen), _data_statement(seen, service), *([] if loss is None else [loss])]
     cells = slabs(seen, service)
     whole = whole_services(seen.health.services, seen.health.jobs_modules)
     health = next((verdict for verdict in whole if verdict.name == service.name), seen.health.of(service.name))

@@ -8,14 +8,18 @@ from datetime import datetime
 from typing import Any
 from urllib.parse import quote
 
+from farmd.console.seen import Seen
 from farmd.console.texts import abbreviated_list, say
 from farmd.console.views.board import Statement
+from farmd.model.cluster.nodes import SILENT, MemberState
 from farmd.model.storydata import WHOLE_CLUSTER
 
 _MOST_COLUMNS = 8
+_SAME_FAULT_S = 10.0
+"""A node that is lost within this time of a story's beginning belongs to the story."""
 
 
-def answers(story: Mapping[str, Any]) -> list[Statement]:
+def answers(seen: Seen, story: Mapping[str, Any]) -> list[Statement]:
     """Return the headline statements of the page of `story`, farmd's account of a failover.
 
     They say what happened, how long clients waited, and what is left to do. A story about the whole cluster gets a
@@ -35,9 +39,26 @@ def answers(story: Mapping[str, Any]) -> list[Statement]:
         after = Statement("ready", "warn", say("story.goes_on"))
     elif story["needs_help"]:
         after = Statement("next", "bad", say("story.needs_help"), say("story.needs_help_detail"))
+    elif away := _still_away(seen, story):
+        after = Statement("ready", "warn", say("story.goes_on"), say("story.still_away", nodes=abbreviated_list(away)))
     else:
         after = Statement("done", "good", say("story.over"))
     return [Statement("moved", "", story["cause"] or story["text"], story["cause"] and story["text"]), waited, after]
+
+
+def _still_away(seen: Seen, story: Mapping[str, Any]) -> list[str]:
+    """Return the nodes that `story` has lost, and that have not come back since."""
+    began = datetime.fromisoformat(story["at"])
+    away = []
+    for member in seen.status["members"]:
+        if member["state"] not in (*SILENT, MemberState.UNFIT):
+            continue
+        after_s = (datetime.fromisoformat(member["since"]) - began).total_seconds() if member["since"] else 0.0
+        # A story is revised when a silent node returns. `since` is later if farmd has restarted meanwhile.
+        has_not_reported = member["name"] in story["silent"] and after_s > -_SAME_FAULT_S
+        if has_not_reported or (member["name"] in story["nodes"] and abs(after_s) < _SAME_FAULT_S):
+            away.append(member["name"])
+    return away
 
 
 def with_merged_columns(story: Mapping[str, Any]) -> Mapping[str, Any]:

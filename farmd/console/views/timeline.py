@@ -111,7 +111,7 @@ def chart(
         )
         return ChartLine(name, colour, "".join(drawn), points[-1].get(name))
 
-    def clock(age_s: float, form: str = "%H:%M") -> str:
+    def clock(age_s: float, form: str = "%H:%M %Z") -> str:
         """Format the moment `age_s` seconds before the chart's end in local time, with the strftime format `form`."""
         return (end - timedelta(seconds=age_s)).astimezone().strftime(form)
 
@@ -124,7 +124,7 @@ def chart(
     )
     width = -(-len(points) // _TABLE_ROWS)
     rows = tuple(
-        (clock(ages_s[last - 1], "%H:%M:%S"), _greatest(points[max(last - width, 0) : last], names))
+        (clock(ages_s[last - 1], "%H:%M:%S %Z"), _greatest(points[max(last - width, 0) : last], names))
         for last in range(len(points), 0, -width)
     )
     gaps = []
@@ -132,13 +132,18 @@ def chart(
         start_s, end_s = min(ages.stop * history.step_s, history.span_s), ages.start * history.step_s
         text = say("chart.gap", node=node, start=clock(start_s), end=clock(end_s))
         gaps.append(ChartGap(x_percent(start_s), round(x_percent(end_s) - x_percent(start_s), 2), text))
+    tick_ages_s = list(_tick_ages(end, history.span_s))
+    ticks = [ChartMark(x_percent(age_s), clock(age_s, "%H:%M")) for age_s in tick_ages_s]
+    if ticks:  # One tick names the zone: on a phone there is no room for more.
+        middle = len(ticks) // 2
+        ticks[middle] = ChartMark(x_percent(tick_ages_s[middle]), clock(tick_ages_s[middle]))
     return TimeChart(
         title,
         unit,
         top,
         tuple(line(colour, name) for colour, name in enumerate(names)),
         len(values_by_node) - len(names),
-        tuple(ChartMark(x_percent(age_s), clock(age_s)) for age_s in _tick_ages(end, history.span_s)),
+        tuple(ticks),
         tuple(failovers),
         ChartNumbers(say("chart.numbers", of=title), say("events.time"), tuple(names), rows),
         tuple(gaps),

@@ -50,7 +50,7 @@ def test_twenty_minutes_fill_an_eighteenth_of_six_hours():
     now = datetime.fromisoformat(NOW).astimezone()
     for tick in drawn.ticks:
         age_s = ((now.hour - int(tick.label[:2])) * 3600 + now.minute * 60 + now.second) % 86400
-        assert (tick.label[2:], tick.x) == (":00", pytest.approx(100 - age_s / 216, abs=0.01))
+        assert (tick.label[2:5], tick.x) == (":00", pytest.approx(100 - age_s / 216, abs=0.01))
 
 
 def test_a_line_has_a_gap_where_nothing_is_known_and_many_nodes_show_the_busiest():

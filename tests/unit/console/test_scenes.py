@@ -25,7 +25,7 @@ CALM = ["Everything is running", "All mirrored data is on two nodes", "Nothing t
         ("calm", "/", CALM),
         ("dead", "/", ["Everything is still running", "A replica is missing", "Switch node1 on"]),
         ("unsafe", "/", ["shopdb is down", "The newest data is on node2", "Switch node2 on"]),
-        ("dark", "/", ["node1 serves nobody", "No node of nfs answers", "Check on node2, node3, node4"]),
+        ("dark", "/", ["node1 cannot see the other nodes", "No node of nfs answers", "Check on node2, node3, node4"]),
         ("calm", "/modules/shopdb", ["node2 serves", "The data is safe on two nodes", "Nothing to do"]),
         ("dead", "/modules/shopdb", ["node2 serves", "A replica is missing", "Switch node1 on"]),
         ("unsafe", "/modules/shopdb", ["Nobody serves it", "The newest data is on node2", "Switch node2 on"]),
@@ -33,7 +33,12 @@ CALM = ["Everything is running", "All mirrored data is on two nodes", "Nothing t
         (
             "dark",
             "/nodes/node1",
-            ["node1 serves nobody", "If it fails, nobody takes over", "Check on node2, node3, node4"],
+            ["node1 cannot see the other nodes", "Check on node2, node3, node4"],
+        ),
+        (
+            "dark",
+            "/nodes/node2",
+            ["node1 cannot see the other nodes", "It is not known whether node2 serves", "Check on node2"],
         ),
         ("dead", "/nodes/node3", ["node3 serves", "If it fails, nobody serves", "Leave it on"]),
     ],
@@ -215,9 +220,9 @@ async def test_a_modules_page_shows_where_the_time_of_its_last_takeover_went(tmp
     assert "node1 fell silent</a>" in page
     assert "Make sure that nobody else runs it 0.50 s Start it 0.02 s Check that it is healthy 0.38 s" in words(page)
     assert "1.0 to 4.0 ms, now 4.0 ms" in page
-    assert re.search(r"Time node1 node2 [\d:]{8} 0 100 ", words(page))
+    assert re.search(r"Time node1 node2 [\d:]{8} \S+ 0 100 ", words(page))
     assert "Checks ago node2 tcp.shopdb 0 4.0 1 1.0 2 2.0 3 1.5" in words(page)
-    assert re.search(r"Time node2 [\d:]{8} 5\d\d ", words((await site.browse("GET", "/nodes/node2"))[1]))
+    assert re.search(r"Time node2 [\d:]{8} \S+ 5\d\d ", words((await site.browse("GET", "/nodes/node2"))[1]))
     assert "/order/drill" not in page  # Nobody could take over.
     assert "/order/drill?modules=nfs" in (await site.browse("GET", "/modules/nfs"))[1]
 

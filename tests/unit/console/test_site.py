@@ -102,24 +102,6 @@ async def test_another_site_signs_nobody_in(site: Site) -> None:
     assert await site.browse("GET", "/") == (303, "/login")
 
 
-async def test_an_open_page_ends_when_its_reader_has_another_role(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("farmd.console.site._SESSION_S", -1.0)
-
-    await site.sign_in("admin")
-    assert (await site.page("/live?at=/")).startswith("data:")
-    asked, ask = 0, site.ask
-
-    async def demoted(method: str, target: str, headers: Mapping[str, str], body: bytes = b"") -> HttpAnswer:
-        nonlocal asked
-        answer = await ask(method, target, headers, body)
-        asked += target == "/v1/session"
-        changed = answer.body.replace(b'"role":"admin"', b'"role":"monitor"') if asked > 1 else answer.body
-        return HttpAnswer(answer.status, changed)
-
-    monkeypatch.setattr(site, "ask", demoted)
-    assert (await site.page("/live?at=/")).startswith("event: ended")
-
-
 async def test_the_overview_says_who_serves_and_what_to_do(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     clock = SimpleNamespace(monotonic=lambda: 100.0)
     monkeypatch.setattr("farmd.console.visit.time", clock)
@@ -298,11 +280,25 @@ async def test_a_page_that_waits_for_a_dead_server_holds_up_no_other_page(tmp_pa
     waits.cancel()
 
 
-async def test_what_was_searched_for_is_not_asked_of_all_servers_each_second(site: Site) -> None:
+async def test_a_search_stays_live_without_asking_for_all_events_again(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("farmd.console.visit._POLL_S", -1.0)
     await site.sign_in("monitor")
-    assert 'data-live="events"' in await site.page("/events")
-    for search in ("find=node2", "only=failures"):
-        assert 'data-live="' not in await site.page(f"/events?{search}")
+    for name in ("oldest", *["other"] * 100):
+        site.farm.log.append("module.ready", f"{name} is ready", {})
+    assert "Oldest is ready" in await site.page("/events?find=oldest")
+
+    monkeypatch.setattr(site, "ask", asked := AsyncMock(side_effect=site.ask))
+    site.farm.log.append("module.stopped", "oldest has stopped", {})
+    update = await site.page("/events?find=oldest")
+    assert ("Oldest is ready" in update, "Oldest has stopped" in update) == (True, True)
+    assert 'data-live="events"' in update
+    assert not [call for call in asked.call_args_list if "limit=1000" in call.args[1]]
+
+    for name in ("missed", *["other"] * 100):
+        site.farm.log.append("module.ready", f"{name} is ready", {})
+    assert "Missed is ready" in await site.page("/events?find=missed")
 
 
 async def test_people_get_other_roles_and_programs_a_token(site: Site) -> None:
@@ -439,7 +435,7 @@ async def test_a_page_goes_on_at_another_server_from_the_same_address(
 ) -> None:
     await site.sign_in("monitor")
     ticket = site.guard.ticket(site.cookies["__Host-farmd"].strip('"'), "192.0.2.9")
-    await site.browse("POST", "/logout")
+    site.cookies.clear()
     with monkeypatch.context() as restart:  # A change of the configuration: farmd starts anew on all servers.
         restart.setattr(site, "ask", AsyncMock(side_effect=DaemonUnreachable("farmd", "it does not run", "Wait")))
         status, page = await site.browse("GET", f"/login?to=/events&ticket={ticket}", headers={})
