@@ -432,7 +432,7 @@ class Client:
 
     def begin_operation(self, kind: str, order: Mapping[str, Any]) -> Answer[OperationProgress]:
         """Begin a planned operation, such as `deploy` or `upgrade`, that goes on without the caller."""
-        return self._call("POST", "/v1/operations", "OperationProgress", {"kind": kind, "order": order})
+        return self._change("POST", "/v1/operations", "OperationProgress", {"kind": kind, "order": order}, extra_s=60)
 
     def operation(self, name: str, run: int = 0, after: int = 0) -> Answer[OperationProgress]:
         """Return the record of the operation with the ident `name`, or of the latest one of the kind `name`.

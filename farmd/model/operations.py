@@ -9,6 +9,7 @@ from typing import Any, TypedDict
 from urllib.parse import unquote
 
 from farmd.model.answers import StepData
+from farmd.model.plans import Consent
 
 STEP_S = 600.0
 """How long a step may take, unless it names a time of its own."""
@@ -16,6 +17,8 @@ DEPLOYMENT = "deployment"
 """Names an operation of any of the kinds that `farmctl deploy` begins."""
 _DEPLOYING_KINDS = ("application", "compose", "deploy")
 _SUBJECT_FIELDS = ("name", "module", "application", "node")
+_ASKED_BY_FARMCTL = Consent(yes=True)
+"""The records of release 7227c079 have no consent: its farmctl asked before it began an operation."""
 
 
 class OperationPhase(StrEnum):
@@ -64,6 +67,8 @@ class OperationRecord:
     request: str = ""
     """`cancel` or `abort`, once a person has asked for that."""
     failure: str = ""
+    consent: Consent = _ASKED_BY_FARMCTL
+    """What the person agreed to at its beginning."""
 
     @property
     def subject(self) -> str:

@@ -11,6 +11,7 @@ import sys
 import threading
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -54,6 +55,7 @@ def main(words: Sequence[str]) -> None:
 
     # The client names both to farmd: the person for the history, and the operation for its lock.
     os.environ.update({"SUDO_USER": record.by, OPERATION_VARIABLE: record.ident})
+    cluster = replace(cluster, consenter=replace(record.consent, plan=""))  # Each step has a plan of its own.
     steps = conduct(load_kind(record.kind), record, cluster, store)
     _interrupt_when(cancel_file(given.log))
     run(steps, partial(_log_step, given.log))

@@ -17,6 +17,7 @@ from farmd.findings.catalogue.rolling import ROLL_BUSY
 from farmd.findings.catalogue.runner import OPERATION_DIED, OPERATION_TAKEN_OVER, for_kind
 from farmd.model.answers import FarmStatus, MemberData
 from farmd.model.operations import STEP_S, OperationPhase, OperationRecord
+from farmd.model.plans import ChangePlan
 from farmd.model.rolling import ROLL_LEASE_S
 from farmd.model.runtime.callers import AccessRole
 from farmd.operations import clock
@@ -54,6 +55,12 @@ class OperationKind(Generic[OrderT, StateT]):
     """The farmctl command that takes `--attach`, `--resume` and `--abort`. The subject follows it."""
     check: Callable[[OrderT], None] = lambda _: None
     """Raises FarmError for a bad order. It runs in farmd, before the operation begins."""
+    plan: Callable[[Clients, OrderT], ChangePlan] = lambda _, __: ChangePlan("Begin the operation", ())
+    """Makes all checks that need the cluster, and only reads. It runs after `check`, in a thread of farmd.
+
+    farmd's sandbox hides /home, /root, /tmp and other users' files, so what lies there is for the first steps to check.
+    The clients have an administrator's rights, and whoever has the kind's `role` sees the plan.
+    """
     undo: Callable[[Run[OrderT, StateT]], Steps[None]] | None = None
     """Cleans up after an abort, perhaps on another node than the steps ran on."""
     goes_on: bool = True

@@ -21,8 +21,10 @@ from starlette.requests import Request
 from farmd.base.errors import FarmError, PeerError, Refused, TimedOut, writing
 from farmd.base.net.codec import from_json, to_json
 from farmd.base.terminal import printable
+from farmd.base.waiting import in_loose_thread
 from farmd.compat.operations import former_deployments
 from farmd.config.farm.values import FarmConfig
+from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute, Query
@@ -33,8 +35,10 @@ from farmd.findings.finding import Finding
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.operations import OperationProgress, OperationRecord
+from farmd.model.plans import ChangePlan, Consent
 from farmd.model.runtime.callers import AccessRole, Caller
 from farmd.operations import book
+from farmd.operations.clients import Clients
 from farmd.operations.kinds import load_kind
 from farmd.operations.record import OperationLog, cancel_file, is_operation_running, steps_file
 
@@ -78,7 +82,7 @@ class Operations(Controller):
         kind = "OperationProgress"
         control = AccessRole.CONTROL
         self.routes = (
-            ApiRoute("/v1/operations", kind, self._begin, "POST", control),
+            ChangeRoute("/v1/operations", kind, self._begin, least=control),
             ApiRoute("/v1/operations/{operation}", kind, self._show, "GET", control),
             ApiRoute("/v1/operations/{operation}", kind, self._take_copy, "PUT", is_command=False),
             ApiRoute("/v1/operations/{operation}/save", kind, self._save, "POST", is_command=False),
@@ -133,14 +137,45 @@ class Operations(Controller):
 
     # -- for other controllers --------------------------------------------------------------------------------------
 
-    async def begin(self, kind_name: str, order: object, by: str) -> OperationRecord:
+    async def prepare(
+        self,
+        kind_name: str,
+        order: object,
+        caller: Caller,
+        consent: Consent,
+        answer: Callable[[OperationRecord], Mapping[str, Any]],
+    ) -> Prepared:
+        """Check and plan an operation of the kind `kind_name` with the dataclass `order`, for a `ChangeRoute`.
+
+        The run begins it on this node, and returns the `answer` for its record. The route checks the role.
+        """
+        if not caller.role.may(AccessRole.ADMIN):
+            consent = replace(consent, accept=())  # The operation's steps have an administrator's rights.
+
+        async def run() -> Mapping[str, Any]:
+            return answer(await self.begin(kind_name, order, caller.account, consent))
+
+        return Prepared(await self._plan(kind_name, order), run)
+
+    async def _plan(self, kind_name: str, order: object) -> ChangePlan:
+        """Run the kind's check and plan. They call this farmd, whose answers may need all of asyncio's threads."""
+
+        def check_and_plan() -> ChangePlan:
+            kind = load_kind(kind_name)
+            kind.check(order)
+            return kind.plan(Clients(self._config.api_socket), order)
+
+        return await in_loose_thread(check_and_plan)
+
+    async def begin(self, kind_name: str, order: object, by: str, consent: Consent | None = None) -> OperationRecord:
         """Begin an operation of the kind `kind_name` with the dataclass `order` on this node, for the account `by`.
 
         Raises FarmError if the order is bad, or another operation has the lock. The caller checks the role.
         """
         kind, order_data = load_kind(kind_name), to_json(order)
-        await asyncio.to_thread(kind.check, order)
-        names = {"what": kind.what(order), "command": kind.command, "by": by}
+        if consent is None:
+            await asyncio.to_thread(kind.check, order)
+        names = {"what": kind.what(order), "command": kind.command, "by": by, "consent": consent or Consent()}
         async with self._starting:
             record = self.book.new_record(time.time(), kind=kind_name, leader=self._me, order=order_data, **names)
             return await self._start(record)
@@ -381,11 +416,10 @@ class Operations(Controller):
         """Return the API's answer that has `record`, and no steps."""
         return OperationProgress(record=to_json(record), holds_lock=self._has_lock(record), steps=[])
 
-    async def _begin(self, request: Request, *, kind: str, order: dict[str, Any]) -> OperationProgress:
+    async def _begin(self, request: Request, consent: Consent, *, kind: str, order: dict[str, Any]) -> Prepared:
         """Begin an operation on this node. It goes on without the caller."""
         _require_role(request, kind)
-        record = await self.begin(kind, _read_order(kind, order), request.state.caller.account)
-        return self._answer(record)
+        return await self.prepare(kind, _read_order(kind, order), request.state.caller, consent, self._answer)
 
     async def _show(self, request: Request, operation: str) -> OperationProgress:
         """Return the record of an operation, or the latest of `KIND[:SUBJECT]`. Its leader adds `run`'s steps."""

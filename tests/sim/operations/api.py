@@ -9,6 +9,7 @@ from urllib.parse import parse_qsl
 
 from farmd.base.errors import AnswerLost, DaemonUnreachable, FarmError, PeerError
 from farmd.client import Answer
+from farmd.daemon.runtime.change_route import ChangeRoute
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.diagnosis import nodes_to_ask
@@ -44,8 +45,15 @@ class Routes:
                     body=json.loads(json.dumps(body)) if body else {},
                     environment=environment,
                 )
+                if isinstance(handler, ChangeRoute):
+                    return handler.call(request)
                 return _call_shipped(handler, request) if isinstance(handler, ApiRoute) else handler(request)
         raise AssertionError(f"the simulator has no route {method} {path}")
+
+
+async def read_fields(request, _):
+    """Stands in for the reader of a change's body."""
+    return request.body
 
 
 def _call_shipped(route, request):

@@ -15,6 +15,7 @@ from farmd.client import Client
 from farmd.daemon import farm_backend
 from farmd.daemon.admin import operations
 from farmd.daemon.modules.rolling import RollLease
+from farmd.daemon.runtime import change_route
 from farmd.daemon.runtime.state_file import StateFile
 from farmd.model.runtime.events import EventType
 from farmd.operations import __main__ as operation_process
@@ -132,6 +133,8 @@ class Cluster:
             (StateFile, "try_write", write),
             (asyncio, "create_task", self._create_task),
             (operations, "is_operation_running", lambda _: False),  # The launcher knows.
+            (operations, "in_loose_thread", self.scheduler.in_loose_thread),
+            (change_route, "read_fields", api.read_fields),
             (operations, "cancel_file", self._cancel_file),
             (operation_process, "os", Inert(environ=Environment(), O_WRONLY=0, O_CREAT=0, O_CLOEXEC=0)),
             (operation_process, "fcntl", Inert()),

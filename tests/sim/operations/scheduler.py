@@ -108,6 +108,24 @@ class Scheduler:
         self.later(0, partial(self._switch_to, process))
         return process
 
+    async def in_loose_thread(self, work):
+        """Run the blocking function `work` beside the calling coroutine, and return its result. It ends with that."""
+        result = Future()
+
+        def keep_result():
+            try:
+                result.set_result(work())
+            except FarmError as error:
+                result.set_exception(error)
+
+        thread = self.spawn(keep_result)
+        try:
+            while not result.done():
+                await pause(0.02)
+        finally:
+            thread.is_alive = False
+        return result.result()
+
     def run(self, script):
         """Run everything until the coroutine `script` has ended, then kill all processes. Raises any defect."""
         result = self.start(script)

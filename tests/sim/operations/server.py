@@ -13,7 +13,7 @@ from farmd.daemon.farm_backend import DaemonBackend
 from farmd.daemon.membership.drain_owners import DrainOwners
 from farmd.daemon.modules.rolling import RollingNode
 from farmd.daemon.policy.eligibility import MET
-from farmd.daemon.runtime.routes import ApiRoute
+from farmd.daemon.runtime.change_route import ChangeRoute
 from farmd.findings.catalogue.module_commands import NO_SUCH_MODULE
 from farmd.operations import __main__ as operation_process
 from tests.sim.operations import views
@@ -240,8 +240,8 @@ class Farmd:
     def _shipped_routes(self, backend):
         api = _Api.__new__(_Api)
         api._backend = backend
-        yield ApiRoute("/v1/members/{member}/drain", "Operation", api.drain, "POST")
-        yield ApiRoute("/v1/members/{member}/ready", "Operation", api.ready, "POST")
+        yield ChangeRoute("/v1/members/{member}/drain", "Operation", api.drain, "POST")
+        yield ChangeRoute("/v1/members/{member}/ready", "Operation", api.ready, "POST")
         for controller in self._controllers:
             yield from controller.routes
 
