@@ -149,6 +149,6 @@ def test_local_programs_reach_a_vip_elsewhere_by_way_of_its_router(server: Serve
     rule = Rule(1, "db", ip_address(vip), Protocol.TCP, 5432, Affinity.CLIENT_IP, 0)
     for _ in range(2):  # The second time, farmd's own rules are there.
         server.space.run(local_routes.follow, [rule], local_routes.WayOut(["eth0"], (), None))
-        words = server.space.ip(f"route get {vip} ipproto tcp dport 5432").split()
+        words = server.space.ip(f"route get {vip} ipproto 6 dport 5432").split()
         assert (words[words.index("via") + 1] if "via" in words else None) == router
         assert words[words.index("dev") + 1] == "eth0"
