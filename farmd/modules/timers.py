@@ -6,14 +6,14 @@ has ended.
 
 Every node keeps the newest run of each timer on its disk. The module's owner reads that from enough nodes, writes a
 *claim* for the time that is due, and starts the job when enough nodes have stored the claim. A node stores only the
-first claim for a time. A run that may have begun is never repeated. Of the times that have had no run, only the latest
-gets one, however late.
+first claim for a time, and none that skips a run which has not ended. A run that may have begun is never repeated.
+Of the times that have had no run, only the latest gets one, however late.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Set
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
 from farmd.modules.single_owner import PATIENCE_S
@@ -65,11 +65,20 @@ class TimerRun:
     schedule: str
     fault: TimerFault | None = None
     """The last fault since a run has succeeded."""
+    after_s: int | None = field(default=None, compare=False)
+    """The time of the newest run that its claimant knew. Release 7227c079 drops this field."""
 
     @property
     def is_open(self) -> bool:
         """Whether the job runs, or may still begin."""
         return self.state in (RunState.CLAIMED, RunState.STARTING, RunState.RUNNING)
+
+    def skips(self, other: TimerRun) -> bool:
+        """Return whether this run was claimed without knowing of the earlier run `other`, which is still open.
+
+        While a module moves, two nodes may take themselves for its owner, and their clocks may name different times.
+        """
+        return other.is_open and self.after_s is not None and self.after_s < other.due_s < self.due_s
 
     def ended(self, state: RunState, cause: str = "") -> TimerRun:
         """Return this run in the final `state`. `cause` says why it has not succeeded."""
@@ -224,6 +233,8 @@ class TimerMachine:
     def merge(self, run: TimerRun | None) -> None:
         """Keep `run` if it is newer than the one that this node knows."""
         newest = self.memory.newest
+        if run and newest and run.state is RunState.CLAIMED and run.skips(newest):
+            return
         if run and (newest is None or (run.due_s, _RANKS[run.state]) > (newest.due_s, _RANKS[newest.state])):
             self.memory = replace(self.memory, newest=run)
 
@@ -246,7 +257,8 @@ class TimerMachine:
             fault = missed if due.first_s < due.latest_s else None
             if newest and newest.fault and (fault is None or newest.state in (RunState.CUT_OFF, RunState.FAILED)):
                 fault = newest.fault
-            self.merge(TimerRun(due.latest_s, self._me, RunState.CLAIMED, self.memory.schedule, fault))
+            after_s = newest.due_s if newest else 0
+            self.merge(TimerRun(due.latest_s, self._me, RunState.CLAIMED, self.memory.schedule, fault, after_s))
 
     def begin(self, wall_s: float, due: DueTimes, quorum: TimerQuorum, answers: Mapping[str, TimerRun | None]) -> bool:
         """Return whether the job of this node's claim starts now. Call `started` after the attempt.
@@ -257,10 +269,11 @@ class TimerMachine:
         if (claim := self.claim) is None:
             return False
         agreed = [node for node, run in answers.items() if run == claim]
-        if self.memory.own is None and quorum.suffice(agreed):
+        # While this node was gone, another may have run that time without knowing of the claim.
+        if self.memory.own is None and quorum.suffice(agreed) and quorum.would_know(claim.due_s, agreed):
             self._update_own(replace(claim, state=RunState.STARTING))
             return True
-        if due.first_s is not None and due.first_s <= wall_s:
+        if due.first_s is not None and due.first_s <= wall_s and not _may_hide_a_job(claim, quorum, answers):
             self.merge(claim.ended(RunState.MISSED, "too few nodes have confirmed that it had not run"))
         return False
 
@@ -303,3 +316,15 @@ class TimerMachine:
         """Record the new state of this node's own `run`."""
         self.memory = replace(self.memory, own=run if run.is_open else None, boot=self._boot)
         self.merge(run)
+
+
+def _may_hide_a_job(claim: TimerRun, quorum: TimerQuorum, answers: Mapping[str, TimerRun | None]) -> bool:
+    """Return whether giving up `claim` could make the nodes forget an earlier run whose job still runs."""
+    if not quorum.suffice(answers):
+        return True
+    for run in answers.values():
+        if run and claim.skips(run) and not quorum.is_gone(run.node):
+            runners_word = answers.get(run.node, run)
+            if runners_word and claim.skips(runners_word):
+                return True
+    return False

@@ -15,6 +15,7 @@ from farmd.modules.timers import (
     TimerMachine,
     TimerMemory,
     TimerQuorum,
+    TimerRun,
 )
 
 EVERY_S = 30
@@ -175,6 +176,30 @@ def test_no_time_runs_twice_and_no_runs_overlap_whatever_fails(count):
         cluster.run(6 * EVERY_S)
         assert [later - earlier for earlier, later in pairwise(cluster.times[-3:])] == [EVERY_S] * 2
         assert cluster.fault() is None
+
+
+def test_two_owners_whose_clocks_name_different_times_do_not_both_start_a_job():
+    for seed in range(40):
+        cluster = Cluster(3, seed)
+        cluster.job_s, cluster.owners = EVERY_S, set()
+        cluster.nodes["node1"].skew_s = EVERY_S
+        cluster.run(EVERY_S)
+        cluster.owners, cluster.loss = {"node1", "node2"}, 0.3
+        cluster.run(4 * EVERY_S)
+        assert (len(cluster.runs) > 1, cluster.overlaps) == (True, []), seed
+
+
+def test_a_claim_that_nobody_heard_is_not_begun_by_a_node_that_was_gone_meanwhile():
+    cluster = Cluster(2)
+    cluster.run(5 * EVERY_S - 5)
+    first = cluster.nodes["node1"]
+    due_s = first.due().first_s
+    first.timer.merge(TimerRun(due_s, "node1", RunState.CLAIMED, "every"))
+    cluster.move("node2", "node2")
+    cluster.run_until_job()
+    cluster.move("node1", "node1")
+    cluster.run(GONE_S + 5)
+    assert cluster.times.count(due_s) == 1
 
 
 @pytest.mark.parametrize("count", [2, 3])
