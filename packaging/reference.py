@@ -209,8 +209,7 @@ def _walk(command: Any, parent: Any, name: str) -> Iterator[Command]:
         text = "\n\n".join(inspect.cleandoc(part or "") for part in (command.help, parent and command.epilog))
         yield Command(name, usage, [part for part in text.split("\n\n") if part.strip()], records)
     for word, each in inner.items():
-        if not each.hidden:
-            yield from _walk(each, context, f"{name} {word}")
+        yield from _walk(each, context, f"{name} {word}")
 
 
 def _commands() -> Iterator[str]:

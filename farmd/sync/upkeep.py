@@ -12,6 +12,7 @@ from math import inf
 
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.log import log
+from farmd.compat.certbot_hooks import migrate_hooks
 from farmd.findings.catalogue.sync import SYNC_BUSY
 from farmd.model.sync import SharedPathData
 from farmd.sync.agent_calls import SyncRequest
@@ -23,7 +24,7 @@ from farmd.sync.node import SharedTree, SyncNode, SyncWork
 from farmd.sync.publication import Publication
 from farmd.sync.stack_images import prune_old_images, restore_images
 from farmd.sync.store import PathRecord
-from farmd.sync.versions import PeerVersions
+from farmd.sync.versions import PeerVersions, Version
 
 QUIET_S = 2.0
 """`auto` publishes when nothing has changed for so long. Displaced files stay as long, for requests under way."""
@@ -59,6 +60,10 @@ class SyncUpkeep:
         self._imaged_s = dict.fromkeys(node.trees, -inf)
         self._pruned: dict[str, PathRecord] = {}
         """By a stack's path, its record when its images were last pruned."""
+        self._hooks_read: dict[str, Version] = {}
+        """By certbot's path, the version whose renewal files were last read."""
+        self._hooks_migrated: dict[str, Version] = {}
+        """By certbot's path, the version on top of which renewal files were rewritten."""
         self._journal_read_ns = time.time_ns() - _FIRST_JOURNAL_NS
         self._refused_ns: dict[str, dict[str, int]] = {}
         """By application and place, when a write was last refused."""
@@ -226,16 +231,30 @@ class SyncUpkeep:
                 if node.reload(tree):
                     self._failed_s[tree.path] = now_s
                 self._news.set()
+            self._migrate_hooks(tree)
             node.refresh(tree, scan=is_scan)
             with node.failing(tree.path):
                 tree.store.prune(node.ledger[tree.path])
         except FarmError as error:
             tree.cause, self._failed_s[tree.path] = error.cause, now_s
 
+    def _migrate_hooks(self, tree: SharedTree) -> None:
+        """Migrate the renewal files in each new version of certbot's path: an older node may have published it."""
+        version = self._node.ledger[tree.path].version
+        if not tree.config.certbot or self._hooks_read.get(tree.path) == version:
+            return
+        if self._node.state_of(tree) != "current":
+            return
+        with self._node.failing(tree.path):
+            if migrate_hooks(tree.live.place):
+                self._hooks_migrated[tree.path] = version
+        self._hooks_read[tree.path] = version
+
     def _is_due(self, tree: SharedTree, now_s: float) -> bool:
         """Return whether `tree` is to be published automatically now: it has changes, and they have settled."""
         live = tree.live
-        if not tree.config.auto or not significant(live.local) or now_s - live.changed_s < QUIET_S:
+        is_migrated = self._hooks_migrated.get(tree.path) == self._node.ledger[tree.path].version
+        if not (tree.config.auto or is_migrated) or not significant(live.local) or now_s - live.changed_s < QUIET_S:
             return False
         spared = spared_changes(live.local, deployed_in(self._node.ledger[tree.path].history), named=[""])
         if not significant(without(live.local, spared)):

@@ -52,7 +52,7 @@ class Routers:
     def start_on(self, node: str) -> None:
         host = self._plan.host(node)
         routers = host.links[0].gateways[:1] or (GATEWAY, ROUTER6)
-        words = ["bgp", DAEMONS[node], "--as", str(NODES_AS), "--router-as", str(ROUTER_AS)]
+        words = ["node", "bgp", DAEMONS[node], "--as", str(NODES_AS), "--router-as", str(ROUTER_AS)]
         command = farmctl_command(*words, *(f"--router={router}" for router in routers))
         argv = netns.enter(host.namespace, ["env", f"PYTHONPATH={clean_environment()['PYTHONPATH']}", *command])
         text = netns.tool(argv, subject=node)

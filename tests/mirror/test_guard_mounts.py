@@ -55,7 +55,7 @@ def test_programs_find_the_directory_empty_where_the_node_is_not_primary() -> No
         begin(nodes)
         place = two.places["data"]
         assert [each.name for each in place.iterdir()] == [NOTICE]
-        assert "farmctl mirror status m" in (place / NOTICE).read_text()
+        assert "farmctl status m" in (place / NOTICE).read_text()
         with pytest.raises(OSError, match="Read-only"):
             (place / "postmaster.pid").write_text("a database that started by itself")
 

@@ -165,7 +165,7 @@ def test_a_peer_without_marks_is_not_taken_for_restored_and_takes_over_from_a_re
         identity = ()
         for number, node, peer in ((1, new, old), (2, old, new)):
             keys = folder / f"keys/node-{number}"
-            places = ("--node", number, "--listen", node.address, "--peer", peer.address, "--keys", keys)
+            places = ("--number", number, "--listen", node.address, "--peer", peer.address, "--keys", keys)
             made = node.do("create", "--directory", node.data, *places, f"--arbiter=file:{folder}/register", *identity)
             identity = ("--id", made["mirror"])
             node.do("start")

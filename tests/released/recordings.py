@@ -31,6 +31,8 @@ UPGRADABLE = RECORDED[-1:]
 PREVIOUS = RECORDED[-1]
 _NAMED_BY_USERS = {"pairs", "resources", "settings", "datagrams_dropped", "mounted", "copies", "here"}
 """Objects whose keys are data."""
+_DELETED = {"uptodate", "engine_pid"}
+"""Keys of the last release's answers that the changelog withdraws."""
 
 
 def package(commit: str = PREVIOUS) -> Path:
@@ -76,7 +78,7 @@ def lost_keys(old, new, place: str = "") -> Iterator[str]:
     if _type(old) is not _type(new):
         yield f"{place} has another type"
     elif isinstance(old, dict):
-        yield from (f"{place}.{key}" for key in old.keys() - new.keys())
+        yield from (f"{place}.{key}" for key in old.keys() - new.keys() - _DELETED)
         for key in old.keys() & new.keys():
             yield from lost_keys(old[key], new[key], f"{place}.{key}")
     elif isinstance(old, list) and old:

@@ -45,16 +45,15 @@ def previous_cluster(recorded, monkeypatch):
     [
         ("status --check", "node3"),
         ("--node node3 status --check", "db"),
-        ("module list", "db"),
         ("status db", "db"),
-        ("mirror status db --check", "in sync"),
+        ("status db --check", "in sync"),
         ("top --clients", "primary"),
-        ("story", "db"),
+        ("why", "db"),
         ("events", "view"),
-        ("counters", "accept"),
+        ("debug counters", "accept"),
         ("history", "node1"),
         ("user list", "probe"),
-        ("explain 10.77.0.201", "bucket"),
+        ("debug explain 10.77.0.201", "bucket"),
     ],
 )
 def test_farmctl_shows_a_cluster_of_the_previous_release(command, shown, capsys):

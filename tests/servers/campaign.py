@@ -164,7 +164,7 @@ class Campaign:
 def _ask_the_nodes(lab: Lab) -> None:
     """Their logs end with the lab."""
     for node in database.PAIR:
-        for command in ("farmctl module list", "farmctl mirror status db", "farmctl events --limit 80"):
+        for command in ("farmctl status --verbose", "farmctl events --limit 80"):
             with contextlib.suppress(FarmError):  # It is off.
                 sys.stderr.write(f"--- {node}: {command}\n{lab.server(node).run(command.split()).stdout}")
 

@@ -12,6 +12,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
@@ -136,13 +137,23 @@ def add_module(lab: Lab, ready: str, name: str, words: str, seconds: float = 180
 
 
 def wait_listed(lab: Lab, node: str, name: str, said: str, seconds: float = 180) -> None:
-    """Until `farmctl status --verbose` says so of the module."""
+    """Until the module has each state and readiness in `said`, such as "SECOND Ready"."""
 
     def is_so() -> bool:
-        lines = lab.server(node).run(["farmctl", "module", "list"]).stdout.splitlines()
-        return any(line.startswith(name) and said in line for line in lines)
+        with suppress(FarmError):
+            module = lab.api(node).module(name).data
+            return set(said.split()) <= {module["state"], module["readiness"]}
+        return False
 
     Farm(lab).wait(f"{name} is {said.strip()} on {node}", is_so, seconds=seconds)
+
+
+def wait_mirror_removed(lab: Lab, node: str) -> None:
+    Farm(lab).wait(
+        f"{node} has no mirror db",
+        lambda: all(mirror["name"] != "db" for mirror in lab.api(node).mirrors().data["mirrors"]),
+        seconds=120,
+    )
 
 
 def protect(lab: Lab, package: Path, *, delivery: str = "") -> None:

@@ -6,7 +6,6 @@ Each harm gets the node that is primary, and takes its cause away again before i
 
 from __future__ import annotations
 
-import json
 import sys
 import time
 from collections.abc import Callable, Mapping
@@ -275,8 +274,7 @@ def _stopped(it: Victims, node: str) -> None:
 
 
 def _directories(it: Victims, node: str) -> list[str]:
-    said = [must(it.lab, node, "farmctl", "--json", "mirror", "status", name) for name in it.units]
-    return [directory for one in said for directory in json.loads(one)["data"]["copies"]]
+    return [directory for name in it.units for directory in it.lab.api(node).mirror(name).data["copies"]]
 
 
 def _wait_told(lab: Lab, node: str, since_ns: int, words: str) -> int:

@@ -6,7 +6,6 @@
 
 from __future__ import annotations
 
-import json
 import time
 from pathlib import Path
 
@@ -48,7 +47,7 @@ def add_under_load(lab: Lab, folder: Path) -> None:
     print(
         f"{size} MiB: protected after {protected_s:.1f} s; no commit for {last_s - first_s:.1f} s from {first_s:.1f} s"
     )
-    print(json.loads(must(lab, "node1", "farmctl", "--json", "mirror", "status", "db"))["data"]["last_resync"])
+    print(lab.api("node1").mirror("db").data["last_resync"])
 
 
 def test_the_other_server_gets_all_rows_while_clients_write(make_servers: MakeServers, tmp_path: Path) -> None:
@@ -75,7 +74,7 @@ def test_a_stale_replica_does_not_replace_the_good_one_after_a_removal(make_serv
     sql(lab, "CREATE TABLE late AS SELECT 7")
     assert "on node1, as the replica on node2 lacks" in must(lab, "node1", "farmctl", "module", "remove", "db")
     lab.power("node2", Power.ON)
-    must(lab, "node2", "timeout", "120", "sh", "-c", "while farmctl mirror status db; [ $? != 4 ]; do sleep 1; done")
+    database.wait_mirror_removed(lab, "node2")
 
     add = f"farmctl module add postgresql --vip {VIP} --name db --with".split()
     for node in ("node2", "node1"):

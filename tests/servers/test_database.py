@@ -115,7 +115,8 @@ def test_the_third_server_shows_the_database_and_a_standby_that_is_stopped(lab: 
     here = primary(lab)
     there = other(here)
     shows(f"db {here} mirror PRIMARY Ready", f"db {there} mirror STANDBY Ready")
-    assert f"farmctl --node {here} switchover db" in lab.server("node3").run(["farmctl", "switchover", "db"]).stderr
+    misdirected = lab.server("node3").run(["farmctl", "--node", "node3", "switchover", "db"])
+    assert f"farmctl --node {here} switchover db" in misdirected.stderr
     database.must(lab, there, "farmctl", "module", "stop", "db")
     shows("NOT HEALTHY", f"db is stopped on {there}, so it would not take over")
     database.must(lab, there, "farmctl", "module", "start", "db")
@@ -204,8 +205,7 @@ def test_a_lost_primary_does_not_start_its_database_after_a_removal(lab: Lab) ->
     database.must(lab, left, "systemctl", "start", "postgresql@15-main")
 
     get_power(lab, lost)
-    is_removed = "while farmctl mirror status db; [ $? != 4 ]; do sleep 1; done"
-    database.must(lab, lost, "timeout", "120", "sh", "-c", is_removed)
+    database.wait_mirror_removed(lab, lost)
     starts = "until systemctl is-active postgresql@15-main; do sleep 0.2; done"
     never(lab.server(lost).run(["timeout", "15", "sh", "-c", starts]).returncode == 0, "two databases take writes")
     assert database.must(lab, left, "runuser", "-u", "postgres", "--", "psql", "-Atc", "TABLE kept") == "7\n"

@@ -52,7 +52,7 @@ def wait_healthy(lab: Lab) -> None:
 
 def assert_all_fail(lab: Lab, module: str, words: str, *more: str) -> None:
     """The commands run on the standby, which has to ask the primary."""
-    for command in ("status --check", "doctor", f"drill {module} --standby", *more):
+    for command in ("status --check", "doctor", f"module drill {module} --standby", *more):
         done = lab.server("node2").run(["farmctl", *command.split()])
         assert (command, bool(done.returncode), words in done.stdout + done.stderr) == (command, True, True), done
 

@@ -73,7 +73,7 @@ def test_a_database_that_starts_at_boot_finds_the_guard_mount(make_servers: Make
     assert "this node is the primary of mirror db" in refused.stderr
     psql(lab, "node2", "INSERT INTO t VALUES (0)")
     must(lab, "node2", "systemctl", "start", "farmd")
-    wait_for(lab, "node2", "farmctl", "mirror", "status", "--check")
+    wait_for(lab, "node2", "farmctl", "status", "db", "--check")
     must(lab, "node2", "systemctl", "stop", UNIT)
     must(lab, "node2", "farmctl", "mirror", "stop", "db")
     for node in PAIR:
@@ -87,7 +87,7 @@ def test_a_database_that_starts_at_boot_finds_the_guard_mount(make_servers: Make
     assert must(lab, "node2", "findmnt", "-no", "SOURCE", "-T", DATA) == f"farmd-cover[{DATA}]\n"
     must(lab, "node2", "farmctl", "mirror", "start", "db")
     for node in PAIR:
-        wait_for(lab, node, "sh", "-c", "farmctl mirror status | grep 'in both replicas.*Find out where'")
+        wait_for(lab, node, "sh", "-c", "farmctl status db | grep 'in both replicas.*Find out where'")
     assert lab.server("node1").run(["farmctl", "node", "promote", "db"]).returncode == 8
     must(lab, "node2", "farmctl", "node", "promote", "db", "--accept", "stale")
     must(lab, "node2", "systemctl", "start", UNIT)

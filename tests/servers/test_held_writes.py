@@ -64,7 +64,7 @@ def process(lab: Lab) -> str:
 def test_the_standbys_own_files_were_set_aside(lab: Lab) -> None:
     (place,) = lab.api("node2").mirror("one").data["set_aside"]
     assert must(lab, "node2", "cat", f"{place}/own") == "mine\n"
-    for command in (["mirror", "status", "one"], ["events"]):
+    for command in (["status", "one"], ["events"]):
         assert place in must(lab, "node2", "farmctl", *command)
 
 

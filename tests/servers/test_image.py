@@ -67,10 +67,9 @@ def test_a_removed_module_gives_its_files_back_on_both_servers(lab: Lab) -> None
     said = must(lab, database.other(primary), "farmctl", "module", "remove", "db")
     assert "out of the image" in said
     assert f"run this on {primary}" in said
-    for back in (["rollback"], ["module", "undo", "db"]):
-        assert "on the node with the data" in lab.server("node1").run(["farmctl", *back]).stderr
+    assert "on the node with the data" in lab.server("node1").run(["farmctl", "rollback"]).stderr
     for node in PAIR:
-        must(lab, node, "timeout", "120", "sh", "-c", "while farmctl mirror status db; [ $? != 4 ]; do sleep 1; done")
+        database.wait_mirror_removed(lab, node)
         assert "farmd.image" not in must(lab, node, "ls", DATA)
         assert "farmd.conf" not in must(lab, node, "systemctl", "cat", "postgresql@15-main")
         must(lab, node, "systemctl", "start", "postgresql@15-main")

@@ -66,5 +66,5 @@ def test_two_commands_replace_keepalived(make_servers: MakeServers, package: Pat
         farm.wait("the VIP goes back", lambda: is_master("node1", 150))
     finally:
         for node in PAIR:
-            report = "cat /var/tmp/calls; farmctl status; farmctl module status; journalctl -n 40 -o cat -u farmd"
+            report = "cat /var/tmp/calls; farmctl status --verbose; journalctl -n 40 -o cat -u farmd"
             print(lab.server(node).run(["sh", "-c", report]).stdout)

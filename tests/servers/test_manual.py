@@ -74,7 +74,10 @@ class TestWebsite:
 
     def test_the_safekit_example(self, lab: Lab) -> None:
         assert "<html" in example(lab, "safekit")
-        Farm(lab).wait("it is up on node2", lambda: "UP" in sh(lab, "node2", "farmctl module status"))
+        Farm(lab).wait(
+            "it is up on node2",
+            lambda: any(module["state"] == "UP" for module in lab.api("node2").modules().data["modules"]),
+        )
 
     def test_the_dns_example(self, lab: Lab) -> None:
         # `init` refuses another port on a server that is in the cluster already.

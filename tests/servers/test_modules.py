@@ -104,8 +104,8 @@ def test_a_mistyped_service_is_refused_and_nginx_serves_on(lab: Lab) -> None:
     file.write_text(text.replace('["nginx"]', '["ngnix"]'))
     try:
         assert "farmd stops the service nginx" in said(lab, "apply", "--dry-run")
-        for verb in ("apply", "reload"):
-            assert 'knows no service "ngnix"' in server.run(["farmctl", verb]).stderr
+        for command in (["apply"], ["node", "reload"]):
+            assert 'knows no service "ngnix"' in server.run(["farmctl", *command]).stderr
     finally:
         file.write_text(text)
     assert answer(lab) == "node1\n"
@@ -167,4 +167,4 @@ def test_modules_are_there_again_after_a_reboot(lab: Lab) -> None:
     Farm(lab).wait_serving(["node1"], seconds=120)
 
     Farm(lab).wait("nginx serves again", lambda: answer(lab) == "node1\n", seconds=60)
-    Farm(lab).wait("it is ready", lambda: "Ready" in said(lab, "module", "state", "nginx"))
+    Farm(lab).wait("it is ready", lambda: lab.api("node1").module("nginx").data["readiness"] == "Ready")

@@ -16,7 +16,7 @@ from tests.support.servers.guard_mount import begin_mirror, wait_for
 
 pytestmark = pytest.mark.lab
 
-CREATE = "create db --directory /srv/disk/db --no-tls --node 2 --listen 10.77.0.12:7800 --peer 10.77.0.11:7800"
+CREATE = "create db --directory /srv/disk/db --no-tls --number 2 --listen 10.77.0.12:7800 --peer 10.77.0.11:7800"
 
 
 def test_the_messages_lead_from_an_empty_disk_to_a_replica(make_servers: MakeServers, package: Path) -> None:
@@ -44,11 +44,11 @@ def test_the_messages_lead_from_an_empty_disk_to_a_replica(make_servers: MakeSer
     identity = json.loads(shell("farmctl mirror remove db --force --json"))["data"]["mirror"]
 
     shell(f"farmctl mirror {CREATE}; farmctl mirror start db")
-    wait_for(lab, "node2", "sh", "-c", "farmctl mirror status db | grep -e 'wrong --id'")
+    wait_for(lab, "node2", "sh", "-c", "farmctl status db | grep -e 'wrong --id'")
     shell("farmctl mirror stop db; mount -t tmpfs late /srv/disk/db")
     assert "umount" in refusal("remove db")
     shell("umount /srv/disk/db; farmctl mirror remove db")
 
     shell(f"farmctl mirror {CREATE} --id {identity}; farmctl mirror start db")
-    wait_for(lab, "node2", "farmctl", "mirror", "status", "--check")
+    wait_for(lab, "node2", "farmctl", "status", "db", "--check")
     assert shell("cat /var/lib/farmd/mirrors/db/copy/table") == "rows\n"

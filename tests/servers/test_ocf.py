@@ -89,5 +89,5 @@ def test_a_floating_ip_follows_a_mirrors_primary(make_servers: MakeServers, pack
             assert TOKEN not in told
         finally:
             for node in PAIR:
-                report = "farmctl status; farmctl module status one; journalctl -n 40 -o cat -u farmd"
+                report = "farmctl status; farmctl status one; journalctl -n 40 -o cat -u farmd"
                 print(lab.server(node).run(["sh", "-c", report]).stdout)

@@ -123,7 +123,7 @@ def test_a_reboot_does_not_bring_in_an_edit_that_a_reload_refuses(lab: Lab, typo
 
 @mishap
 def test_an_edit_after_a_leave_may_rename_the_farm(lab: Lab) -> None:
-    for node, verb in zip(NODES, ("--version", "reload"), strict=True):
+    for node, verb in zip(NODES, ("--version", "node reload"), strict=True):
         edit = "sed -i s/web/shop/ /etc/farmd/farm.toml"
         script = f"farmctl node leave --force --within 0 && {{ farmctl {verb}; {edit}; }}"
         assert lab.server(node).run(["sh", "-c", script]).returncode == 0

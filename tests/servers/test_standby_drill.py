@@ -83,7 +83,7 @@ def test_a_drill_uses_every_database_and_a_failed_one_refuses_a_switchover(lab):
     must(lab, "node1", "runuser", "-u", "postgres", "--", "psql", "my shop", "-c", tables)
     sh(lab, "node2", f"mv {library} /var/tmp")
 
-    for command in ("drill db --standby", "switchover db"):
+    for command in ("module drill db --standby", "switchover db"):
         status, said = farmctl(lab, command)
         assert (bool(status), "database my shop" in said, "hstore" in said) == (True, True, True), said
 
@@ -115,7 +115,7 @@ def test_an_init_script_is_tried_without_a_trace_and_without_a_false_alarm(lab):
     assert "standby-not-tried" in must(lab, "node1", "farmctl", "status", "--wait")
 
     sh(lab, "node1", "echo 'cat /opt/licence || exit 0' >/srv/shop/start.conf")
-    assert "/opt/licence: No such file" in farmctl(lab, "drill shop --standby")[1]
+    assert "/opt/licence: No such file" in farmctl(lab, "module drill shop --standby")[1]
     assert farmctl(lab, "status --check")[0] == 3
 
     sh(lab, "node2", "touch /opt/licence")

@@ -123,7 +123,7 @@ def logs(lab, folder):
     print((folder / "pebble.log").read_text()[-1500:])  # pytest shows this after a failure.
     for node in NODES:
         with suppress(FarmError):
-            look = "farmctl status; farmctl status --verbose; journalctl -n 60 -o cat -u farmd -u farm-sync -u certbot"
+            look = "farmctl status --verbose; journalctl -n 60 -o cat -u farmd -u farm-sync -u certbot"
             print(node, lab.server(node).run(["sh", "-c", look]).stdout)
 
 
@@ -205,6 +205,30 @@ def test_the_guide_ends_with_https_on_both_servers(lab, folder):
     broken = lab.server("node2").run(["sh", "-c", "echo nonsense > /etc/nginx/conf.d/x.conf; farmctl sync"])
     assert "nginx -t -q` rejects" in " ".join(broken.stderr.split())
     must(lab, "node2", "farmctl sync discard; test ! -e /etc/nginx/conf.d/x.conf")
+
+
+@pytest.mark.usefixtures("logs")
+@mishap
+def test_a_certificate_of_release_7227c079_is_renewed_after_the_upgrade(lab, package):
+    def hooks(node):
+        return set(must(lab, node, "grep -ho 'farmctl.*--hook' /etc/letsencrypt/renewal/*.conf").splitlines())
+
+    for node in NODES:
+        install(lab, node, recordings.package(recordings.FORMAT_6))
+        wait_healthy(lab)
+    first = wait_shown(lab, NODES)
+    must(lab, "node1", f"farmctl cluster certbot -d {NAME} -n --force-renewal {lab.acme}")
+    second = wait_shown(lab, NODES, but=first)
+    assert [hooks(node) for node in NODES] == [{"farmctl certbot --hook"}] * 2
+
+    lab.server("node1").path("/var/tmp/new.deb").write_bytes(package.read_bytes())
+    must(lab, "node1", "farmctl upgrade /var/tmp/new.deb --yes")
+    migrated = {"farmctl cluster certbot --hook"}
+    Farm(lab).wait("all hooks are migrated", lambda: all(hooks(node) == migrated for node in NODES), seconds=60)
+    wait_healthy(lab)
+    must(lab, renewer(lab), "systemctl start certbot.service")
+
+    assert wait_shown(lab, NODES, but=second)
 
 
 @pytest.mark.usefixtures("logs")
@@ -319,7 +343,7 @@ def test_versions_pass_both_ways_beside_a_release_without_packs(make_servers, pa
     for node, other in (NODES, NODES[::-1]):
         must(lab, node, f"echo {node} > /srv/page; farmctl sync")
         assert must(lab, other, "cat /srv/page").strip() == node
-    must(lab, "node1", "farmctl rollback release 1")
+    must(lab, "node1", "farmctl rollback release-2")
 
     assert [must(lab, node, "cat /srv/page").strip() for node in NODES] == ["1", "1"]
     assert_served_by(lab, NODES)

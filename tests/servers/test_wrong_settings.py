@@ -41,7 +41,7 @@ def test_only_settings_that_would_fail_a_start_refuse_a_swap(lab: Lab) -> None:
     for file, line, named in _ERRORS:
         append(lab, file, line)
         server.run(["systemctl", "reload", _UNIT])
-        for order, word in (("switchover db", named), ("status", named), ("drill db --standby", "FATAL")):
+        for order, word in (("switchover db", named), ("status", named), ("module drill db --standby", "FATAL")):
             done = server.run(["farmctl", *order.split()])
             said = " ".join((done.stdout + done.stderr).split())
             assert (done.returncode != 0, word in said, file in said) == (order != "status", True, True), said

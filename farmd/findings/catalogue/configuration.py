@@ -110,7 +110,8 @@ CERTIFICATE_MISMATCH = error(
 REKEY_UNFINISHED = warning(
     "rekey-unfinished",
     "a change of the cluster's keys is unfinished: the old keys still work",
-    "If `farmctl node remove`, `replace` or `rekey` still runs, wait. Otherwise run `farmctl cluster rekey`",
+    "If `farmctl node remove`, `node replace` or `cluster rekey` still runs, wait. "
+    "Otherwise run `farmctl cluster rekey`",
     runbook="keys-exposed",
 )
 KEYS_EXPOSED = warning(

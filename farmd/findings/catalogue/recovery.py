@@ -141,7 +141,7 @@ NOTHING_TO_RECOVER = refusal(
     "not-recoverable-here",
     "recover",
     "this node takes no part in a cluster",
-    "Run it on a node that does. After `leave`, run `farmctl undrain NODE`. If all nodes are lost, first run "
+    "Run it on a node that does. After `node leave`, run `farmctl undrain NODE`. If all nodes are lost, first run "
     "`farmctl cluster restore FILE`. For a standalone mirror, use `farmctl node promote`",
     runbook="recover",
 )

@@ -105,7 +105,7 @@ def guard(config: MirrorConfig, folder: Path) -> None:
     for path in config.paths:
         with _guard_errors(path):
             os.close(open_folder(path))  # `users` would follow a link, and name programs that use another folder.
-            if is_guarded(path) and (path / NOTICE).read_text() == text:  # else the guard mount is another mirror's
+            if is_guarded(path) and _owner_line(folder) in (path / NOTICE).read_text():  # else another mirror's
                 make_shared(path)  # Release 80bd2e1d has made private guard mounts: see `_mount_guard`.
                 continue
             if programs := users(path, BACKING):
@@ -396,15 +396,17 @@ def _mount_guard(folder: Path, path: Path, text: str) -> None:
 
 def _notice(config: MirrorConfig, folder: Path) -> str:
     """Return the text of the notice file in a guard mount, which tells people why the directory is empty."""
-    # `guard` knows a mount by this text, also after an upgrade: do not reword it.
-    step = f"`farmctl promote {config.name}` makes this server the primary."
+    step = f"`farmctl node promote {config.name}` makes this server the primary."
     if config.has_module(folder):
-        step = f"A module decides which server is primary: see `farmctl module show {config.name}`."
+        step = f"A module decides which server is primary: `farmctl switchover {config.name}` moves it."
     return (
         f"This directory belongs to farmd's mirror {config.name}, and this server is not its primary now.\n"
         "Mount and unmount nothing here. Programs that work with it must run on the primary. This says which server "
         "that is:\n\n"
-        f"    farmctl mirror status {config.name}\n\n"
-        f"This server's copy can be read, not written, below {folder / COPY}.\n"
-        f"{step}\n"
+        f"    farmctl status {config.name}\n\n{_owner_line(folder)}{step}\n"
     )
+
+
+def _owner_line(folder: Path) -> str:
+    """Return the line of the notice by which `guard` knows a mount, also that of another release. Do not reword it."""
+    return f"This server's copy can be read, not written, below {folder / COPY}.\n"

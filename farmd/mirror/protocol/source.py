@@ -24,7 +24,8 @@ def why_no_resync(state: MirrorState) -> str:
     where = f"Run `farmctl status {name}` on {peer}: the line `replica at` says where its files are"
     if state.disk_failed:
         mixed = (
-            f". The replica of {peer} is half-synced. If {peer} has a snapshot, `promote --accept stale` restores it. "
+            f". The replica of {peer} is half-synced. If {peer} has a snapshot, "
+            "`node promote --accept stale` restores it. "
             "If not, only --accept inconsistent promotes it, with a mixture of old and new files"
         )
         return (

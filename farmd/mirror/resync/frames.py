@@ -44,7 +44,7 @@ _INVALID = (KeyError, TypeError, ValueError, RecursionError)
 
 WRITE_LESS = (
     "let programs write less for a while. For a mirror without a module you can also raise freeze_s in the primary's "
-    "mirror.toml; the new value applies after `stop`, `start` and `promote` there"
+    "mirror.toml; the new value applies after `mirror stop`, `mirror start` and `node promote` there"
 )
 """The next step for the administrator if changes would have to stay frozen for longer than `freeze_s`."""
 

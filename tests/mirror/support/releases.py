@@ -9,9 +9,18 @@ import socket
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from farmd.client import Client
+from farmd.operations.progress import wait_until
+from tests.mirror.support.nodes import command_for
 
 TODAY = Path(__file__).parents[3]
+FIRST = "a8d736c1"
+"""Its mirrors need no farmd, and its commands have other names."""
 
 
 def built_tree(commit: str) -> Path:
@@ -45,9 +54,36 @@ class Node:
         for name in ("data", "wal"):
             (home / name).mkdir(parents=True)
 
+    @contextmanager
+    def _farmd(self) -> Iterator[Path]:
+        """The socket of a farmd outside any cluster, which keeps this node's mirror. The agent outlives it."""
+        (self.home / "state").mkdir(mode=0o700, exist_ok=True)
+        with TemporaryDirectory(prefix="farmd-") as folder:
+            config, api = Path(folder, "farm.toml"), Path(folder, "api.sock")
+            config.write_text('[node]\napi_socket = "api.sock"\nstate_dir = "."\n')
+            Path(folder, "mirrors").symlink_to(self.home / "state")
+            with subprocess.Popen(**python(self.tree, "farmd.daemon", "--config", config)) as farmd:
+                try:
+                    assert wait_until(api.exists, 60)
+                    yield api
+                finally:
+                    farmd.terminate()
+
+    def _farmctl(self, *words) -> subprocess.CompletedProcess:
+        command = python(self.tree, "farmd.cli", "--json", *words)
+        return subprocess.run(**command, capture_output=True, text=True, check=False)
+
     def run(self, verb: str, *words) -> subprocess.CompletedProcess:
-        words = ("--json", "mirror", verb, "db", *words, "--state", self.home / "state")
-        return subprocess.run(**python(self.tree, "farmd.cli", *words), capture_output=True, text=True, check=False)
+        if self.tree.name == FIRST:
+            return self._farmctl("mirror", verb, "db", *words, "--state", self.home / "state")
+        with self._farmd() as api:
+            return self._farmctl("--socket", api, *command_for(verb), "db", *words)
+
+    def status(self) -> dict:
+        if self.tree.name == FIRST:
+            return self.do("status")
+        with self._farmd() as api:
+            return Client(api, 60).mirror("db").data
 
     def do(self, verb: str, *words) -> dict:
         done = self.run(verb, *words)
@@ -56,7 +92,7 @@ class Node:
 
     def wait(self, is_so) -> dict:
         end = time.monotonic() + 60
-        while not is_so(status := self.do("status")):
+        while not is_so(status := self.status()):
             assert time.monotonic() < end, status
         return status
 

@@ -18,10 +18,10 @@ def begin_mirror(lab: Lab, directory: str) -> None:
     """Create and start the mirror `db` on both servers. Node 1 is primary afterwards, and node 2 is in sync."""
     create = f"farmctl mirror create db --directory {directory} --no-tls".split()
     first, second = "10.77.0.11:7800", "10.77.0.12:7800"
-    found = re.search(r"--id \w+", must(lab, "node1", *create, "--node", "1", "--listen", first, "--peer", second))
+    found = re.search(r"--id \w+", must(lab, "node1", *create, "--number", "1", "--listen", first, "--peer", second))
     assert found is not None
-    must(lab, "node2", *create, "--node", "2", "--listen", second, "--peer", first, *found[0].split())
+    must(lab, "node2", *create, "--number", "2", "--listen", second, "--peer", first, *found[0].split())
     for node in PAIR:
         must(lab, node, "farmctl", "mirror", "start", "db")
     must(lab, "node1", "farmctl", "node", "promote", "db", "--accept", "first")
-    wait_for(lab, "node1", "farmctl", "mirror", "status", "--check")
+    wait_for(lab, "node1", "farmctl", "status", "db", "--check")

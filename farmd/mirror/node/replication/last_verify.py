@@ -135,7 +135,8 @@ class LastVerify:
         )
         if self.differences:
             step += (
-                ". Until the replicas are equal, `promote` on the standby needs --accept stale; `switchover` does not"
+                ". Until the replicas are equal, `node promote` on the standby needs --accept stale; "
+                "`switchover` does not"
             )
             step += ". If the standby is lost or takes over meanwhile, no resync begins by itself"
         if node := self._unreadable_on:

@@ -62,9 +62,9 @@ async def test_only_a_primary_without_a_module_waits_for_other_services(
 async def test_only_a_modules_mirror_offers_the_orders_of_a_module(tmp_path: Path, has_module: bool) -> None:
     agent = _agent(tmp_path, has_module=has_module, serves=False)
     await program._stop_by_signal(agent)
-    for text in (agent.publish_event.call_args.args[0].text, guard_mounts._notice(agent.config, agent.folder)):
-        offers_mirror = "`farmctl mirror " in text or "`farmctl node promote " in text
-        assert ("`farmctl module " in text, offers_mirror) == (has_module, not has_module)
+    text, notice = agent.publish_event.call_args.args[0].text, guard_mounts._notice(agent.config, agent.folder)
+    assert ("`farmctl module " in text, "`farmctl mirror " in text) == (has_module, not has_module)
+    assert ("`farmctl node promote " in notice) == (not has_module)
 
 
 def test_the_next_agent_tells_once_how_the_last_one_resigned(tmp_path: Path) -> None:
