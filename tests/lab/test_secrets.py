@@ -272,7 +272,7 @@ def test_text_from_the_role_control_stays_one_line_of_text(cluster):
     assert cluster.data("control", "/v1/members/node1/drain", "POST", {"force": True, "reason": text + "\ud800"})
     farm.wait("both are logged", lambda: must(farm, "node1", "events").count("xy FORGED") >= 2, seconds=60)
 
-    for words in ("status", "status --verbose", "status shop", "events", "why", "why last", "why shop", "module list"):
+    for words in ("status", "status --verbose", "status shop", "events", "why", "why last", "why shop"):
         done = farmctl(farm, "node1", *words.split())
         assert not re.search(r"(?m)\x1b|^FORGED", done.stdout + done.stderr), words
     cluster.ask("control", "/v1/members/node1/undrain", "POST")

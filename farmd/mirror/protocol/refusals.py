@@ -121,7 +121,7 @@ def restored(state: MirrorState) -> FarmError:
         step = (
             f"The replica of {peer} is newer, but half-synced. To keep it, stop this node, "
             "so that no resync overwrites "
-            f"that replica; then run `promote` on {peer}, and repeat it with the --accept that its refusal names"
+            f"that replica; then run `node promote` on {peer}, and repeat it with the --accept that its refusal names"
         )
     return REPLICA_RESTORED.error(peer=peer, remedy=step, back=back, accept=Accept.STALE.word)
 
