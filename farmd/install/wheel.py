@@ -34,6 +34,7 @@ from farmd.findings.catalogue.install import (
 from farmd.findings.catalogue.usage import INSTALLATION_NEEDS_ROOT
 from farmd.install import layout
 from farmd.install.layout import Kind
+from farmd.model.plans import ChangePlan, Needs, PlanStep, Risk
 
 _ROOT = Path("/")
 _FARMD = Path(__file__).parents[1]
@@ -53,18 +54,29 @@ def ensure(note: Callable[[str], None]) -> None:
     """
     is_clone = _FARMD.with_name("pyproject.toml").exists()
     if layout.installed_kind() not in _REMOVERS and _has_systemd() and not is_clone and not _is_installed_copy():
+        plan_install()
         note(install())
 
 
-def install() -> str:
-    """Copy this farmd to the system, enable its units, and restart them. Returns what was done. Raises FarmError."""
+def plan_install() -> ChangePlan:
+    """Return the plan of `install`. Raises FarmError if it is not possible."""
     _check_may_change("Install another version with `farmctl upgrade FILE`")
     if not _has_systemd():
         raise NO_SYSTEMD.error()
     if _is_installed_copy():
         raise IS_INSTALLED_COPY.error(home=layout.HOME)
-    interpreter = _interpreter()
+    _interpreter()
     _check_system_libraries()
+    steps = (
+        PlanStep("copy", f"Copy it to {layout.HOME}, and set up its units, its group and its folders"),
+        PlanStep("restart", "Restart its units. No client notices"),
+    )
+    return ChangePlan(f"Install farmd {__version__}", steps)
+
+
+def install() -> str:
+    """Copy this farmd to the system, enable its units, and restart them. Returns what was done. Raises FarmError."""
+    interpreter = _interpreter()
     is_first = layout.installed_kind() is None
     umask = os.umask(0o022)  # farm-web is not root.
     try:
@@ -87,15 +99,28 @@ def install() -> str:
     )
 
 
+def plan_uninstall(*, purge: bool) -> ChangePlan:
+    """Return the plan of `uninstall`. Raises FarmError if it is not possible."""
+    _check_may_change(f"Run `{(_PURGERS if purge else _REMOVERS).get(layout.installed_kind() or Kind.WHEEL)}`")
+    steps = []
+    if layout.installed_kind() is Kind.WHEEL:
+        steps.append(PlanStep("leave", "Hand this node's clients over, and stop farmd"))
+        steps.append(PlanStep("remove", f"Remove its units and {layout.HOME}. Your services and their data stay"))
+    elif not purge:
+        raise NOT_INSTALLED.error()
+    if not purge:
+        return ChangePlan("Uninstall farmd", tuple(steps))
+    steps.append(PlanStep("purge", "Delete /etc/farmd and /var/lib/farmd"))
+    keys = Risk("keys-deleted", "This node's copy of the cluster's settings and keys is gone", Needs.NOTHING)
+    return ChangePlan("Uninstall farmd, with its settings", tuple(steps), (keys,))
+
+
 def uninstall(*, purge: bool) -> None:
     """Leave the cluster, and remove what `install` has made; with `purge`, configuration and state, too."""
-    _check_may_change(f"Run `{(_PURGERS if purge else _REMOVERS).get(layout.installed_kind() or Kind.WHEEL)}`")
     steps = []
     if layout.installed_kind() is Kind.WHEEL:
         places = " ".join(map(str, [*layout.files(), layout.SHARED, layout.HOME]))
         steps += ["before_removal", "systemctl --quiet disable $enabled || true", f"rm -rf {places}", "after_removal"]
-    elif not purge:
-        raise NOT_INSTALLED.error()
     if purge:
         steps += ["purge", "groupdel farmd 2>/dev/null || true"]
     _run("\n".join(steps), "farmctl node uninstall")

@@ -116,6 +116,12 @@ CHANGES = {
     # This machine
     "init": _in_farmctl("init"),
     "join": _in_farmctl("join"),
+    "restore-cluster": _in_farmctl("cluster restore"),
+    "install": _in_farmctl("node install"),
+    "uninstall": _in_farmctl("node uninstall"),
+    "open-firewall": _in_farmctl("node firewall"),
+    "take-over": _in_farmctl("import take-over"),
+    "rehearse": _in_farmctl("import rehearse"),
 }
 """By name."""
 

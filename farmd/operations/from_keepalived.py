@@ -49,12 +49,13 @@ from farmd.findings.catalogue.keepalived import (
     TAKE_OVER_UNSERVED,
 )
 from farmd.model.answers import ModuleData
+from farmd.model.plans import ChangePlan, PlanStep, Risk
 from farmd.operations.change import commit
 from farmd.operations.clients import Clients
 from farmd.operations.directors import start_directors, stop_directors
 from farmd.operations.module_change import is_managed, refuse_other_edits
-from farmd.operations.operator import Operator
 from farmd.operations.progress import Polls, Progress, Steps, ignoring_errors, wait
+from farmd.operations.rehearsal import ENDS_CONNECTIONS
 from farmd.operations.vip_survey import Ports, VipAnswers, VipSurvey
 
 _STOP = "systemctl disable --now keepalived"
@@ -113,11 +114,26 @@ def floating_survey(cluster: Clients, config: Path, wanted: TakeOverOptions) -> 
     return VipSurvey(cluster, [node.name for node in now.nodes], modules, wanted.added, wanted.ignored)
 
 
-def take_over(cluster: Clients, config: Path, wanted: TakeOverOptions, operator: Operator) -> Steps[str]:
+def _plan(vips: str, servers: Sequence[str], modules: Sequence[ModuleConfig], *, rehearses: bool) -> ChangePlan:
+    steps = [
+        PlanStep("add", f"Add {some_of([module.name for module in modules], 8)}, and give them the VIPs"),
+        PlanStep("stop", f"Stop keepalived on {listed(servers)}"),
+        PlanStep("compare", "Compare the ports that answer. After any failure, keepalived gets the VIPs back"),
+    ]
+    risks = [Risk("keepalived-stops", "keepalived stays stopped")]
+    if not all(module.floating for module in modules):
+        risks.append(Risk("connections-cut", "Most open connections of virtual servers end"))
+    if rehearses:
+        steps.append(PlanStep("rehearse", "Rehearse a failover"))
+        risks.append(ENDS_CONNECTIONS)
+    return ChangePlan(f"Take {vips} over from keepalived", tuple(steps), tuple(risks))
+
+
+def take_over(cluster: Clients, config: Path, wanted: TakeOverOptions, *, rehearses: bool = False) -> Steps[str]:
     """Move the VIPs from keepalived to the modules imported into `wanted.folder`, and return a summary.
 
-    `operator` must agree first. keepalived is then stopped; after a failure or Ctrl-C it gets the VIPs back, and the
-    error is raised. A second run resumes a run that was killed.
+    With `rehearses`, the plan also has the rehearsal that the caller will run. After a failure or Ctrl-C keepalived
+    gets the VIPs back, and the error is raised. A second run resumes a run that was killed.
     """
     record = read_import(wanted.folder)
     modules = [review(wanted.folder / name, lambda _: None) for name in record.modules]
@@ -127,11 +143,7 @@ def take_over(cluster: Clients, config: Path, wanted: TakeOverOptions, operator:
     work = _TakeOver(cluster, config, wanted, modules, record.nodes)
     servers = yield from work.find_keepalived()
     vips = some_of(list(dict.fromkeys(str(vip) for module in modules for vip in module.vips)), 8)
-    if not operator.yes:
-        cost = (
-            "" if all(module.floating for module in modules) else " Most open connections of virtual servers will end."
-        )
-        operator.agree(f"Take {vips} over, and stop keepalived on {listed(servers)}?{cost}")
+    cluster.agree(lambda: _plan(vips, servers, modules, rehearses=rehearses))
     try:
         owners = yield from work.take_vips()
     except (FarmError, KeyboardInterrupt) as error:

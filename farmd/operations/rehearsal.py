@@ -8,12 +8,25 @@ from collections.abc import Callable, Mapping
 from farmd.base.errors import FarmError
 from farmd.base.phrases import some_of
 from farmd.findings.catalogue.keepalived import NOTHING_TO_REHEARSE, REHEARSAL_LOSES, REHEARSAL_STUCK, REHEARSAL_UNREADY
+from farmd.model.plans import ChangePlan, PlanStep, Risk
 from farmd.operations.progress import Polls, Progress, Steps, ignoring_errors
 from farmd.operations.vip_survey import VipSurvey
 
-QUESTION = "Rehearse a failover? Each floating VIP moves away and back, which ends its connections"
+ENDS_CONNECTIONS = Risk("connections-cut", "Each floating VIP moves away and back, which ends its connections")
 _WITHIN_S = 60.0
 _READY_S = 10.0
+
+
+def plan_rehearsal(survey: VipSurvey) -> ChangePlan:
+    """Return the plan of `rehearse`. Raises FarmError if `survey` has no floating VIP."""
+    if not survey.modules:
+        raise NOTHING_TO_REHEARSE.error()
+    names = some_of([module.name for module in survey.modules])
+    steps = (
+        PlanStep("rehearse", f"Move {names} to a standby, and see that the same ports answer there"),
+        PlanStep("back", "Move each back to its node"),
+    )
+    return ChangePlan("Rehearse a failover", steps, (ENDS_CONNECTIONS,))
 
 
 def rehearse(survey: VipSurvey) -> Steps[str]:
@@ -22,8 +35,6 @@ def rehearse(survey: VipSurvey) -> Steps[str]:
     The moves end the VIPs' connections. Raises FarmError if a module has no standby or does not move, or if a port no
     longer answers.
     """
-    if not survey.modules:
-        raise NOTHING_TO_REHEARSE.error()
     roles = _Roles(survey)
     if unready := (yield from roles.wait(lambda name: bool(roles.owners[name] and roles.standbys[name]), _READY_S)):
         raise REHEARSAL_UNREADY.error(module=unready)

@@ -99,7 +99,7 @@ def test_a_clone_of_the_standby_is_told_what_it_is_and_becomes_a_new_node(site):
     join = ["farmctl", "join", invitation["address"], invitation["token"]]
 
     refused = site.lab.server("node3").run(join, timeout=20)
-    assert (refused.returncode, "a clone of node2" in refused.stderr) == (8, True), refused.stderr
+    assert (refused.returncode, "Risk clone" in refused.stderr) == (8, True), refused.stderr
     site.run("node3", " ".join([*join, "--yes"]))
 
     wait_all_up(site)

@@ -77,6 +77,7 @@ def restore(
     from farmd.base.files.user_tree import open_file
     from farmd.config.farm import reader
     from farmd.joining import founding
+    from farmd.joining.plans import restoring_plan
     from farmd.revisions.archive import RevisionArchive
     from farmd.revisions.files import FARM_TOML
     from farmd.revisions.revision import Revision
@@ -95,6 +96,7 @@ def restore(
         old_nodes = listed([f"{name} at {address}" for address, name in name_by_address.items()])
         raise BACKUP_OF_OTHER_SERVER.error(addresses=old_nodes)
     name = name_by_address[own_address]
+    session.agree(lambda: restoring_plan(name, saved.made_at))
     founding.write(founding.FOLDER, saved.files, name, str(own_address))
     config = reader.load(founding.FOLDER / FARM_TOML)
     RevisionArchive(config.state_dir).add(saved)

@@ -19,6 +19,7 @@ from farmd.cli.output import print_note
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.host import FIREWALL_FAILED
 from farmd.findings.catalogue.usage import BAD_NETWORK, NO_PORTS_TO_OPEN
+from farmd.model.plans import ChangePlan, PlanStep
 
 if TYPE_CHECKING:
     from farmd.config.farm.values import FarmConfig
@@ -67,8 +68,15 @@ def firewall(
         )
     else:
         raise NO_PORTS_TO_OPEN.error()
+    if opens:
+        session.agree(lambda: _opening_plan(control.examine(openings, opens=False)))
     data = control.examine(openings, opens=opens)
     session.emit("Firewall", data, _format_report(data))
+
+
+def _opening_plan(data: FirewallData) -> ChangePlan:
+    steps = tuple(PlanStep("open", f"Open {port} in {data['firewall']}") for port in data["closed"])
+    return ChangePlan("Open this node's ports", steps, details="\n".join(data["commands"]))
 
 
 def _parse_network(text: str) -> Network:

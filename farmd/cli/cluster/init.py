@@ -20,7 +20,7 @@ from farmd.base.errors import FarmError, Refused
 from farmd.base.places import NEW_NODE
 from farmd.cli.cluster.configuration import AloneOption
 from farmd.cli.cluster.firewall import FirewallYes, offer_for_new_node, offer_here
-from farmd.cli.options import AffinityOption, ask_affinity, parse_affinity, require_consent
+from farmd.cli.options import AffinityOption, ask_affinity, parse_affinity
 from farmd.cli.output import print_note
 from farmd.cli.session import Session, verb
 from farmd.client import start_failure_file, why_not_started
@@ -30,8 +30,6 @@ from farmd.findings.catalogue.changes import SWITCH_DOES_NOT_FLOOD
 from farmd.findings.catalogue.client import FARMD_CANNOT_START
 from farmd.findings.catalogue.databases import INIT_SPREADS_DATABASE
 from farmd.findings.catalogue.founding import (
-    JOIN_OF_CLONE,
-    JOIN_OF_CLONE_OR_MOVED,
     NEW_SERVER_BEHIND_ROUTER,
     PORT_NOT_SERVED,
     SERVER_CANNOT_SERVE,
@@ -50,8 +48,10 @@ from farmd.findings.catalogue.usage import (
     OPTION_NEEDS_VIP,
     PORTS_OVERLAP,
 )
+from farmd.joining.plans import founding_plan, joining_plan, starting_plan
 from farmd.model.database_ports import DATABASE_PORTS
 from farmd.model.network.rules import Affinity, Protocol, RuleBook, ServicePorts, at_port, may_be_site
+from farmd.model.plans import Needs, Risk
 from farmd.operations.members import warn_of_missing_vote
 from farmd.operations.new_node import wait_until_serving
 from farmd.operations.progress import wait_until
@@ -145,7 +145,6 @@ def init(
     if _is_member_already(session, address, ports, farm=name):
         return
     _refuse_databases(ports)
-    wheel.ensure(print_note)
     founding.check_new(founding.FOLDER)
     first_network = network.of_first(address, given_address, delivery)
     own, is_external = first_network.address, first_network.delivery is Delivery.EXTERNAL
@@ -161,7 +160,10 @@ def init(
         if chosen_affinity is None and may_be_site(ports):
             chosen_affinity = ask_affinity(session, yes=yes)
         text = _first_farm_toml(name, me, address, ports, first_network.delivery, chosen_affinity)
-    files = ClusterFiles(farm_text.with_timing(text, timing), founding.new_keys(name))
+    text = farm_text.with_timing(text, timing)
+    session.agree(lambda: founding_plan(name, me.name, text))
+    wheel.ensure(print_note)
+    files = ClusterFiles(text, founding.new_keys(name))
     with _farmd_stopped():
         founding.write(founding.FOLDER, files, me.name, me.address)
         print_note(f"this node is {me.name} at {me.address}; its files are in {founding.FOLDER}")
@@ -237,11 +239,10 @@ def join(
     given_address = _parse_address(own_address, BAD_OWN_ADDRESS)
     if given_address is not None and given_address.version != member_address.version:
         raise BAD_IP_VERSION.error(version=member_address.version)
-    original = _confirm_clone(yes=yes)
+    original = _original_of_clone()
     if original is None:
         if _is_member_already(session, member_address):
             return
-        wheel.ensure(print_note)
         founding.check_new(founding.FOLDER)
     own = str(network.address_for(member_address) if given_address is None else network.own_address(given_address))
     member = caller.RemoteServer(address, caller.authority_of(address, join_token))
@@ -250,7 +251,10 @@ def join(
     if filters and meeting.delivery is not None and network.is_behind_router(member_address):
         raise NEW_SERVER_BEHIND_ROUTER.error(delivery=meeting.delivery, new=own, member=member_address)
     _refuse_failures(examine.bare() if filters else host.diagnose_without_filter(ask_host.ask(examine.PINS)))
-    name = os.uname().nodename
+    name, risks = os.uname().nodename, () if original is None else (_risk_of_clone(original),)
+    session.agree(lambda: joining_plan(name, address, risks, is_witness=witness))
+    if original is None:
+        wheel.ensure(print_note)
     request = {
         "secret": join_token.secret.hex(),
         "name": name,
@@ -285,32 +289,31 @@ def join(
     session.done(f"{name} {outcome}. See `farmctl status`; let another node in with `farmctl invite`.", node=name)
 
 
-def _confirm_clone(*, yes: bool) -> FarmConfig | None:
-    """Detect that this machine is a clone of a node, and ask whether it shall join as a new node.
-
-    Returns the original node's configuration, or None if this machine is no clone. Raises FarmError if the user
-    declines or cannot be asked. The machine may also be that node at a new address, so `yes` skips the question only
-    while the original answers at its own address.
-    """
-    from farmd.joining import caller, founding
+def _original_of_clone() -> FarmConfig | None:
+    """Return the configuration of the node whose files this machine has, but not its address; else None."""
+    from farmd.joining import founding
 
     try:
         config = _load_local_config()
     except FarmError:
         return None
-    if not set(founding.own_addresses()).isdisjoint(config.me.addresses):
-        return None
-    name, address = config.me.name, config.me.addresses[0]
-    is_alive = False
+    return config if set(founding.own_addresses()).isdisjoint(config.me.addresses) else None
+
+
+def _risk_of_clone(original: FarmConfig) -> Risk:
+    """Return the risk of setting the files of `original` aside. Unless that node answers, this machine may be it."""
+    from farmd.joining import caller
+
+    name, address = original.me.name, original.me.addresses[0]
+    files = f"This machine has the files of {name} of cluster {original.farm}, which are set aside"
     with suppress(FarmError, OSError, ValueError):
-        is_alive = bool(caller.ask_authority(str(address), _ORIGINAL_S))
-    error = (JOIN_OF_CLONE if is_alive else JOIN_OF_CLONE_OR_MOVED).error(node=name, address=address, farm=config.farm)
-    if not (yes and is_alive):
-        if not sys.stdin.isatty():
-            raise error
-        print_note(f"{error.subject}: {error.cause}")
-        require_consent(f"Set the files of {name} aside, and join as a new node?", default=is_alive)
-    return config
+        if caller.ask_authority(str(address), _ORIGINAL_S):
+            return Risk("clone", f"{files}. It is a clone, and needs a host name of its own")
+    text = (
+        f"{files}. {name} does not answer at {address}, so this may be {name} at a new address, and no clone. "
+        "Then do not join: write the address into farm.toml on another node, and run `farmctl apply` there"
+    )
+    return Risk("may-be-the-original", text, Needs.CODE)
 
 
 def _load_local_config() -> FarmConfig:
@@ -375,6 +378,7 @@ def _is_member_already(
                 raise SERVER_WAS_REMOVED.error(me=name, cause=problem["text"], remedy=problem["next_step"])
         session.done(f"{name} is in cluster {farm} already: nothing to do.", node=name)
         return True
+    session.agree(lambda: starting_plan(name))
     _start_node(session, name)
     session.done(f"{name} was a member of cluster {farm} already, and had not started. It runs now.", node=name)
     return True

@@ -18,6 +18,7 @@ def install(session: Session) -> None:
     Copies this farmd to /usr/lib/farmd, and sets up its systemd units, its group and its folders. `init` and `join` do
     that by themselves. Run it after `pipx reinstall`, on one node after the other: no client notices.
     """
+    session.agree(wheel.plan_install)
     session.done(wheel.install())
 
 
@@ -33,5 +34,6 @@ def uninstall(
     The node hands its clients over first. Your services and their data stay. To take the node out of its cluster
     for good, first run `farmctl node remove NODE` on another one.
     """
+    session.agree(lambda: wheel.plan_uninstall(purge=purge))
     wheel.uninstall(purge=purge)
     session.done("farmd is removed" + ("" if purge else "; /etc/farmd and /var/lib/farmd stay (--purge deletes them)"))

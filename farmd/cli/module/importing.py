@@ -18,8 +18,7 @@ import typer
 from farmd.base.phrases import counted, listed
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.base.terminal import printable
-from farmd.cli.module.install import terminal_operator
-from farmd.cli.options import ConfigOption, YesOption, require_consent
+from farmd.cli.options import ConfigOption
 from farmd.cli.output import table
 from farmd.cli.session import Session, verb
 from farmd.config.farm import reader
@@ -106,7 +105,6 @@ def take_over(
     added: AddedPorts = None,
     ignored: IgnoredPorts = None,
     rehearses: Annotated[bool, typer.Option("--rehearse", help="Then rehearse a failover")] = False,
-    yes: YesOption = False,
     config: ConfigOption = DEFAULT_CONFIG,
 ) -> None:
     """Add the imported modules, take their VIPs over from the running keepalived, and stop it on all nodes.
@@ -115,18 +113,16 @@ def take_over(
     keepalived does not under farmd, keepalived gets the VIPs back.
     """
     wanted = from_keepalived.TakeOverOptions(folder, stop, start, force, _parse_ports(added), _parse_ports(ignored))
-    operator = terminal_operator(session, yes)
     if not force:
         _refuse_foreign_networks(folder)
 
     def steps() -> Steps[None]:
         """Take the VIPs over, then rehearse a failover if the user wants that. Yields the progress."""
-        result = yield from from_keepalived.take_over(session, config, wanted, operator)
+        result = yield from from_keepalived.take_over(session, config, wanted, rehearses=rehearses)
         survey = from_keepalived.floating_survey(session, config, wanted)
-        if survey.modules and (rehearses or (operator.is_present and not yes)):
+        if survey.modules and rehearses:
             yield Progress("taken-over", "farmd has taken the VIPs over")
-            if rehearses or _user_agrees(rehearsal.QUESTION):
-                result += ". " + (yield from rehearsal.rehearse(survey))
+            result += ". " + (yield from rehearsal.rehearse(survey))
         elif survey.modules:
             yield Progress("next", f"to try a failover, run `farmctl import rehearse {folder}`", kind="remark")
         yield done(result)
@@ -140,7 +136,6 @@ def rehearse(
     folder: FolderArgument = _OUTPUT,
     added: AddedPorts = None,
     ignored: IgnoredPorts = None,
-    yes: YesOption = False,
     config: ConfigOption = DEFAULT_CONFIG,
 ) -> None:
     """Move each imported floating VIP to its standby and back, and see that the same ports answer there.
@@ -149,18 +144,8 @@ def rehearse(
     """
     wanted = from_keepalived.TakeOverOptions(folder, added=_parse_ports(added), ignored=_parse_ports(ignored))
     survey = from_keepalived.floating_survey(session, config, wanted)
-    if survey.modules and not yes:
-        require_consent(rehearsal.QUESTION)
+    session.agree(lambda: rehearsal.plan_rehearsal(survey))
     session.done(session.follow(rehearsal.rehearse(survey)))
-
-
-def _user_agrees(question: str) -> bool:
-    """Ask the yes/no `question`, and return whether the user agreed."""
-    try:
-        require_consent(question)
-    except typer.Abort:
-        return False
-    return True
 
 
 def _parse_ports(texts: Sequence[str] | None) -> Ports:

@@ -140,16 +140,3 @@ PORT_NOT_SERVED = refusal(
 SERVER_WAS_REMOVED = refusal("server-was-removed", "{me}", "{cause}", "{remedy}")
 SERVER_CANNOT_SERVE = refusal("server-cannot-serve", "{check}", "{cause}", "{remedy}")
 """Repeats a check of `farmctl doctor` that fails."""
-JOIN_OF_CLONE = refusal(
-    "join-of-clone",
-    "this machine",
-    "it is a clone of {node}: it has the files of that node of cluster {farm}, which answers at {address}",
-    "Give it a host name of its own. Then run the command again with --yes, to make it a new node",
-    runbook="add-remove-node",
-)
-JOIN_OF_CLONE_OR_MOVED = JOIN_OF_CLONE.variant(
-    text="it has the files of {node} of cluster {farm}, but not its address {address}. So it is a clone, or that node "
-    "at a new address",
-    remedy="If it is {node}, write its new address into farm.toml on another node, and run `farmctl apply` there. "
-    "If it is a clone, run the command at a terminal, or with --yes while {node} runs",
-)

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import contextlib
-import io
 import json
 import os
 import re
@@ -25,14 +24,11 @@ from farmd.base.errors import BadRequest, ConfigError, FarmError, Problem
 from farmd.cli.command_line import build_app, run_command_line
 from farmd.cli.errors import MEANING, ExitCode, exit_code
 from farmd.cli.main import parse_everyday_command, run
-from farmd.cli.options import require_consent
 from farmd.cli.report.explain import parse_endpoint, parse_service
 from farmd.client import Answer, Client, read_answer
 from farmd.findings.catalogue.client import FARMD_TIMED_OUT, NO_SOCKET
-from farmd.findings.catalogue.consent import CONSENT_NEEDED
 from farmd.findings.catalogue.tools import FILE_EXISTS, FILTER_DISAGREES, NEW_FILE_UNWRITABLE
 from farmd.findings.catalogue.usage import COMMAND_IS_LOCAL
-from tests.raising import raises_kind
 from tests.unit.alone import write_farm
 from tests.unit.cli.failing import fails
 from tests.unit.fake_farmd import (
@@ -285,21 +281,7 @@ def test_completion_knows_verbs_and_node_names(farm: Served, tmp_path: Path, mon
     assert complete("module", "add", "ng") == ["nginx"]
     assert complete("drain", "--f") + complete("drain", "--j") == ["--force", "--json"]
     assert complete("node", "leave", "--wi") == ["--within"]
-    assert complete("node", "leave", "--wi") == ["--within"]
     assert complete("drain", "node", socket=tmp_path / "none") == []
-
-
-def test_a_question_without_a_terminal_names_the_way(monkeypatch: pytest.MonkeyPatch) -> None:
-    """`ssh node1 farmctl module add nginx ...`, or Ansible."""
-    monkeypatch.setattr(sys, "stdin", io.StringIO("y\n"))
-    require_consent("Add this module?")
-    with raises_kind(CONSENT_NEEDED):
-        require_consent("Add this module?")
-    with pytest.raises(FarmError, match="db goes back to the newest backup"):
-        require_consent("db goes back to the newest backup. Now?")
-    monkeypatch.setattr(sys, "stdin", io.StringIO("n\n"))
-    with pytest.raises(typer.Abort):
-        require_consent("Add this module?")
 
 
 def test_version(ctl):

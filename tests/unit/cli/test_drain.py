@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import contextlib
-import io
 import itertools
 import json
 import signal
@@ -29,7 +28,7 @@ from farmd.findings.catalogue.operations import (
     NOT_AGREED,
 )
 from farmd.findings.catalogue.usage import COMMAND_IS_FOR_ONE_NODE, GROUP_NOT_ON_NODE
-from farmd.model.answers import FarmStatus, MirrorData
+from farmd.model.answers import FarmStatus
 from farmd.operations import members
 from farmd.operations.drain import DrainProgress
 from tests.unit.cli.failing import fails
@@ -290,40 +289,6 @@ def test_a_refused_removal_leaves_the_node_as_it_was(
     assert there["state"] == before
 
 
-@pytest.mark.parametrize(
-    ("role", "typed", "options", "goes_on"),
-    [
-        ("waiting", "n", (), False),
-        ("waiting", "y", (), True),
-        ("waiting", "n", ("--yes",), True),
-        ("waiting", None, (), True),
-        ("primary", "n", (), True),
-    ],
-)
-def test_ready_alone_warns_of_a_copy_that_may_be_old_and_asks_at_a_terminal(
-    farm: Served,
-    capsys: pytest.CaptureFixture[str],
-    monkeypatch: pytest.MonkeyPatch,
-    *,
-    role: str,
-    typed: str | None,
-    options: tuple[str, ...],
-    goes_on: bool,
-) -> None:
-    mirror = MirrorData(name="db", role=role, in_sync=False, directory="/srv", why="", wanted=True, serving=False)
-    farm.backend.current["mirrors"] = [mirror]
-    farm.backend.current["pairs"] = {"db": ["node1", "node2"], "elsewhere": ["node2", "node3"]}
-    monkeypatch.setattr("sys.stdin", io.StringIO(typed))
-    monkeypatch.setattr("sys.stdin.isatty", lambda: typed is not None)
-
-    assert (run(["undrain", "node1", "--alone", *options]) == 0) == goes_on
-
-    assert farm.backend.asked == [("ready", "node1", "alone")] * goes_on
-    said = " ".join(capsys.readouterr().err.split())
-    assert ("module db" in said and "node2 wrote without node1 would be lost" in said) == (role != "primary")
-    assert "elsewhere" not in said
-
-
 def test_the_last_connection_is_one() -> None:
     assert str(DrainProgress("node2", "draining", 1)) == "node2  DRAINING  1 connection left"
 
@@ -331,7 +296,7 @@ def test_the_last_connection_is_one() -> None:
 @pytest.mark.parametrize("command", ["drain node2 --no-wait", "undrain node2", "node weight node2 5"])
 def test_a_command_that_no_view_carries_out_fails(command: str, farm: Served, monkeypatch: pytest.MonkeyPatch) -> None:
     farm.backend.current["members"][1].update({"state": "failed", "connections": None})
-    for method in ("drain", "ready", "set_weight"):
+    for method in ("_drain", "_ready", "_set_weight"):
         monkeypatch.setattr(farm.backend, method, AsyncMock(return_value={"accepted": False, "text": "ordered"}))
 
     fails(command.split(), 7, NOT_AGREED)

@@ -365,7 +365,7 @@ def test_join_says_that_the_two_servers_would_stop_together(
     for name in ("doctor.examine.bare", "cli.cluster.init.start_units"):
         monkeypatch.setattr(f"farmd.{name}", list)
     monkeypatch.setattr(init, "_is_member_already", lambda *_: False)
-    monkeypatch.setattr(init, "_confirm_clone", lambda yes: None)
+    monkeypatch.setattr(init, "_original_of_clone", lambda: None)
     for name in ("_start_node", "_systemctl", "_offer_ports", "offer_here"):
         monkeypatch.setattr(init, name, MagicMock())
     monkeypatch.setattr(network, "address_for", lambda _: "192.0.2.12")
