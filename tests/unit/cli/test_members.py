@@ -237,7 +237,9 @@ def test_a_playbook_may_run_init_and_join_again(tmp_path: Path, monkeypatch: pyt
     done: list[str] = []
     status: dict[str, Any] = {"farm": "", "phase": "no farm", "problems": []}
     client = SimpleNamespace(status=lambda: SimpleNamespace(data=status))
-    session: Any = SimpleNamespace(done=lambda text, **_: done.append(text), client=lambda: client)
+    session: Any = SimpleNamespace(
+        done=lambda text, **_: done.append(text), client=lambda: client, agree=lambda plan: plan()
+    )
     monkeypatch.setattr(init, "start_units", lambda: status.update(farm="web", phase="serving"))
     monkeypatch.setattr(init, "_web_listens", lambda _: True)
     vip, other, own = map(ip_address, ("192.0.2.100", "192.0.2.12", "192.0.2.11"))
