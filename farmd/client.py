@@ -562,7 +562,7 @@ class Client:
 
     def order_module(self, name: str, verb: str, body: dict[str, Any] | None = None) -> Answer[Operation]:
         """Give a module a command such as `start`, or pass on a script's report (`say`, `resources`)."""
-        return self._call("POST", f"{module_path(name)}/{quote(verb, safe='')}", "Operation", body or {})
+        return self._change("POST", f"{module_path(name)}/{quote(verb, safe='')}", "Operation", body or {})
 
     def restart_unit(self, unit: str) -> Answer[Operation]:
         """Restart a module's systemd service without counting that as a failure, and wait until it has started."""
@@ -612,11 +612,11 @@ class Client:
 
         `standby`: nothing moves; the other node starts the application on a clone of its replica.
         """
-        return self._call("POST", f"/v1/drills/{quote(module, safe='')}", "Operation", {"standby": standby})
+        return self._change("POST", f"/v1/drills/{quote(module, safe='')}", "Operation", {"standby": standby})
 
     def back_up(self, module: str) -> Answer[BackupData]:
         """Have this node, the standby of `module`, begin a backup. `module` tells when it has ended."""
-        return self._call("POST", f"{module_path(module)}/backup", "Backup", {})
+        return self._change("POST", f"{module_path(module)}/backup", "Backup", {})
 
     def start_restore_task(self, restore: str, task: str, job: dict[str, Any] | None = None) -> Answer[Operation]:
         """Start a task of the restore named `restore` on this node. The first one needs the `job`."""
@@ -705,11 +705,11 @@ class Client:
 
     def create_mirror(self, mirror: str) -> Answer[dict[str, Any]]:
         """Save this server's settings for a new mirror. `mirror` is the text of its `mirror.toml`."""
-        return self._call("POST", "/v1/mirrors", "Mirror", {"mirror": mirror})
+        return self._change("POST", "/v1/mirrors", "Mirror", {"mirror": mirror})
 
     def order_mirror(self, name: str, verb: str, body: dict[str, Any]) -> Answer[dict[str, Any]]:
         """Send the command `verb`, such as `start` or `resync`, to the mirror `name`."""
-        return self._call("POST", f"/v1/mirrors/{quote(name, safe='')}/{quote(verb, safe='')}", "Operation", body)
+        return self._change("POST", f"/v1/mirrors/{quote(name, safe='')}/{quote(verb, safe='')}", "Operation", body)
 
     def firewall(
         self,
