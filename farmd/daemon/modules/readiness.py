@@ -18,6 +18,7 @@ from contextlib import suppress
 from farmd.base.errors import DaemonUnreachable, FarmError, NotFound
 from farmd.base.files.owners import is_lent, to_local, user_id
 from farmd.base.net.tcp_probe import refusal
+from farmd.base.privacy import private
 from farmd.client import module_path
 from farmd.config.mirror.reader import parse_host_port
 from farmd.config.module.values import TLS, ModuleConfig
@@ -310,7 +311,9 @@ class PairReadiness(Controller):
         )
         mistakes = result.output.strip()
         return (
-            SETTINGS_INVALID(module=self._config.name, mistakes="; ".join(mistakes.splitlines())) if mistakes else None
+            SETTINGS_INVALID(module=self._config.name, mistakes=private("; ".join(mistakes.splitlines())))
+            if mistakes
+            else None
         )
 
     async def _outdated(self) -> Finding | None:

@@ -13,6 +13,7 @@ from typing import Any
 
 from starlette.requests import Request
 
+from farmd.base.privacy import private
 from farmd.base.terminal import printable_line
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.reach import refuse_unfit_clients
@@ -94,7 +95,7 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
         """Record an event with a message from one of a module's scripts."""
         if severity not in _SEVERITIES:
             raise NOT_A_SEVERITY.error(severity=repr(severity), known=_SEVERITIES)
-        scripts, text = host.supervisor(module).scripts, printable_line(text[:2000])
+        scripts, text = host.supervisor(module).scripts, private(text[:2000])
         if severity == "error":
             scripts.record_error(text)
         host.emit_about(module, f"module.script_{severity}", f"says: {text}")

@@ -18,6 +18,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from farmd.base.privacy import private
 from farmd.config.module.values import ModuleConfig, ModuleMode, ModuleRule, PairConfig
 from farmd.daemon.modules.readiness import PairReadiness, is_known_user
 from farmd.findings.catalogue.modules import (
@@ -163,7 +164,7 @@ def test_an_error_in_the_settings_is_an_error_and_refuses_a_swap(monkeypatch: py
     nodes = AsyncMock(call=AsyncMock(return_value=Mock(data={"missing": ""})))
     fitness = PairReadiness(ModuleConfig("db", Path("db"), ModuleMode.MIRROR), AsyncMock(), nodes, "node2", Mock())
 
-    with raises_kind(SETTINGS_INVALID, mistakes="line 9"):
+    with raises_kind(SETTINGS_INVALID, mistakes=private("line 9")):
         asyncio.run(fitness.refuse_unfit_peer())
     assert (fitness.finding and fitness.finding.kind.severity) == "error"
 
