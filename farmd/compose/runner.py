@@ -16,7 +16,7 @@ import time
 from collections.abc import Iterable
 from contextlib import suppress
 
-from farmd.base.terminal import printable_line
+from farmd.base.privacy import private
 from farmd.compose import data, node_files, override
 from farmd.compose.engine import FOLDER_LABEL, PROJECT_LABEL, ContainerEngine, Described, service_of
 from farmd.compose.images import lacking_images
@@ -158,7 +158,7 @@ class StackRunner:
             is_running=state["Running"],
             exit_code=state["ExitCode"],
             health=health.get("Status", ""),
-            health_output=printable_line(probes[-1]["Output"].strip()[-200:]),
+            health_output=private(probes[-1]["Output"].strip()[-200:]),
             listens=(state["Running"] and run in self._listening) if targets else None,
         )
 
@@ -200,7 +200,7 @@ class StackRunner:
 def compose_failure(errors: str) -> str:
     """Return the cause in what a failed Compose has written to stderr. `podman compose` adds a line of its own."""
     lines = [line.strip() for line in errors.splitlines() if line.strip() and not line.startswith("Error: executing ")]
-    return printable_line(lines[-1]) if lines else "Compose has failed"
+    return private(lines[-1]) if lines else "Compose has failed"
 
 
 def stray_containers(engine: ContainerEngine, name: str, compose: stacks.ComposeSettings) -> list[Described]:

@@ -12,6 +12,8 @@ from ipaddress import IPv6Address
 from pathlib import Path
 
 from farmd.base.files.handles import open_files
+from farmd.base.privacy import private
+from farmd.base.terminal import printable_line
 from farmd.model.network.rules import Address
 
 _PROC = Path("/proc")
@@ -27,9 +29,12 @@ class Holder:
 
     @property
     def command(self) -> str:
-        """The process's program and first two arguments, for messages, with unprintable characters replaced."""
-        text = " ".join((Path(self.words[0]).name, *self.words[1:3])) if self.words else "unknown"
-        return "".join(character if character.isprintable() else "?" for character in text[:100])
+        """The process's program and first two arguments, for messages. The arguments may hold a password."""
+        name = Path(self.words[0]).name if self.words else "unknown"
+        # A program that has set its own title has all of it in the first word.
+        program, _, title = name.partition(" ")
+        arguments = " ".join((title, *self.words[1:3])).strip()
+        return f"{printable_line(program[:100])} {private(arguments[:100])}".rstrip()
 
 
 def bind_error(address: str, port: int) -> int:

@@ -11,7 +11,7 @@ from farmd.base.clock import utc_text
 from farmd.base.errors import FarmError, error_from
 from farmd.base.net.codec import from_json, to_json
 from farmd.base.phrases import duration
-from farmd.base.terminal import printable_line
+from farmd.base.privacy import private
 from farmd.config.module.values import ModuleConfig
 from farmd.findings.catalogue import restoring
 from farmd.findings.finding import reworded
@@ -95,7 +95,7 @@ def run_task(
         """Fetch the task's state, start the task if it must be, and return whether it has a result."""
         nonlocal outcome, error, starts, last_line
         state = client.restore_task(restore.name, task).data
-        last_line = printable_line(state["last_line"][:200])
+        last_line = private(state["last_line"][:200])
         if state["is_running"]:
             return False
         if state["outcome"] is not None:

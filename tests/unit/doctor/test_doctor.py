@@ -14,6 +14,7 @@ import pytest
 
 from farmd.base.errors import KernelError
 from farmd.base.net.port_owner import Holder
+from farmd.base.privacy import private
 from farmd.cli.output import Style
 from farmd.cli.report.doctor import render_diagnoses
 from farmd.config.farm.values import AttachMode, Delivery
@@ -297,7 +298,7 @@ def test_somebody_else_with_a_vip_is_named_by_its_mac() -> None:
             errno.EADDRINUSE,
             Holder(5, ("socat", "UDP-LISTEN:4804")),
             FAIL,
-            "socat UDP-LISTEN:4804 (pid 5)",
+            f"socat {private('UDP-LISTEN:4804')} (pid 5)",
         ),
         (errno.EADDRINUSE, None, FAIL, "another process"),
         (errno.EADDRNOTAVAIL, None, FAIL, "no interface has it"),
