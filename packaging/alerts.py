@@ -65,7 +65,7 @@ WITHOUT_ALERT = codes(
     sync.SYNC_LOCAL_CHANGE, configuration.CHANGE_UNCONFIRMED, configuration.EDIT_PUT_ASIDE, configuration.KEYS_EXPOSED,
     changes.NODE_TABLE_NOT_IN_FORCE, traffic.DRAINED_NODE_SERVES, members.TIEBREAKER_MOVING, members.VOTERS_CHANGING,
     mirrors.VOTER_IS_NEW, mirror_changes.LAYOUT_NOT_IN_FORCE, modules.RESTART_AFTER_UPDATE, updates.MIRROR_OUTDATED,
-    patching.PATCH_UNDER_WAY, runner.OPERATION_UNDER_WAY,
+    patching.PATCH_UNDER_WAY, runner.OPERATION_UNDER_WAY, runner.OPERATION_WAITS,
     # Advice on a setup that works.
     balancing.FEW_ADDRESSES, engine.NO_REAL_TIME, engine.NO_PRIORITY, engine.MEMORY_NOT_LOCKED,
     network.NO_KERNEL_FENCE, network.ENGINE_WARNING, interfaces.NATIVE_MODE_UNFIT, timing.PAUSE_OUTLASTS_TIMING,

@@ -75,6 +75,7 @@ def codes(*kinds: FindingKind) -> frozenset[str]:
 TAKEN_OUT = codes(members.NODE_DRAINED, members.NODE_LEAVING, members.NODE_LEFT)
 UNDER_WAY = codes(patching.PATCH_UNDER_WAY, runner.OPERATION_UNDER_WAY)
 PLANNED = TAKEN_OUT | UNDER_WAY | codes(
+    runner.OPERATION_WAITS,
     members.NODE_JOINING, traffic.NODE_RECOVERING, traffic.ROLL_UNDER_WAY, health.SERVICE_STOPPED,
     health.MODULE_STOPPED, mirrors.MIRROR_STOPPED, updates.APPLICATION_UPDATING,
 )

@@ -13,6 +13,8 @@ from farmd.model.plans import Consent
 
 STEP_S = 600.0
 """How long a step may take, unless it names a time of its own."""
+IN_LINE = "line"
+"""The step of an operation that waits, or has left the line without running."""
 DEPLOYMENT = "deployment"
 """Names an operation of any of the kinds that `farmctl deploy` begins."""
 _DEPLOYING_KINDS = ("application", "compose", "deploy")
@@ -22,8 +24,10 @@ _ASKED_BY_FARMCTL = Consent(yes=True)
 
 
 class OperationPhase(StrEnum):
-    """Whether an operation runs, or how it has ended."""
+    """Whether an operation waits or runs, or how it has ended."""
 
+    WAITING = "waiting"
+    """It is in the line, and has changed nothing. Release 7227c079 cannot read such a record."""
     RUNNING = "running"
     STOPPED = "stopped"
     """It is half done, and waits for a person to resume or abort it. It has no lock."""
@@ -37,7 +41,7 @@ class OperationRecord:
     """What an operation is to do, and how far it is. While it runs, the nodes' copies are the cluster's lock."""
 
     ident: str
-    """The time of its start in milliseconds, with 15 digits."""
+    """When it was asked for, in milliseconds, with 15 digits. That is its place in the line."""
     kind: str
     what: str
     """Its name for people, such as "restart of shop"."""
@@ -67,6 +71,8 @@ class OperationRecord:
     request: str = ""
     """`cancel` or `abort`, once a person has asked for that."""
     failure: str = ""
+    behind: str = ""
+    """While it waits: the `what` of the operation just before it."""
     consent: Consent = _ASKED_BY_FARMCTL
     """What the person agreed to at its beginning."""
 
@@ -102,9 +108,19 @@ class OperationRecord:
         return self.phase is OperationPhase.RUNNING
 
     @property
+    def is_waiting(self) -> bool:
+        """Whether it is in the line, as far as this copy knows."""
+        return self.phase is OperationPhase.WAITING
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether it waits or runs."""
+        return self.is_waiting or self.is_running
+
+    @property
     def is_open(self) -> bool:
-        """Whether it can still be resumed or aborted."""
-        return self.phase in (OperationPhase.RUNNING, OperationPhase.STOPPED)
+        """Whether it can still be aborted."""
+        return self.is_pending or self.phase is OperationPhase.STOPPED
 
 
 class OperationProgress(TypedDict):
@@ -113,7 +129,7 @@ class OperationProgress(TypedDict):
     record: dict[str, Any]
     """The fields of `OperationRecord`."""
     holds_lock: bool
-    """False for a running operation whose leader is lost."""
+    """False for an operation that does not run, or whose leader is lost."""
     steps: list[StepData]
     """Some steps of the record's `run`. Only its leader has them."""
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One node's copies of the operations' records, and the rules for the lock, saving and starting again. Pure."""
+"""One node's copies of the records, and the rules for the lock, the line, saving and starting again. Pure."""
 
 from __future__ import annotations
 
@@ -11,7 +11,8 @@ from typing import Any
 from farmd.base.errors import FarmError
 from farmd.findings.catalogue import runner
 from farmd.findings.finding import Finding, FindingKind
-from farmd.model.operations import STEP_S, OperationPhase, OperationRecord
+from farmd.model.cluster.nodes import MAX_NODES
+from farmd.model.operations import IN_LINE, STEP_S, OperationPhase, OperationRecord
 
 _KEPT = 20
 """So many records are kept, besides the latest of each kind."""
@@ -33,12 +34,12 @@ class OperationBook:
 
     @property
     def open(self) -> list[OperationRecord]:
-        """The operations that run, and those that have stopped, unless a running one repeats them."""
+        """The operations that wait or run, and those that have stopped, unless a running one repeats them."""
         running = [record for record in self._records.values() if record.is_running]
         return [
             record
             for record in self.records
-            if record.is_running or (record.is_open and not any(map(record.repeats, running)))
+            if record.is_pending or (record.is_open and not any(map(record.repeats, running)))
         ]
 
     def find(self, name: str) -> OperationRecord | None:
@@ -46,9 +47,14 @@ class OperationBook:
         named = (record for record in reversed(self.records) if record.is_called(name))
         return self._records.get(name) or next(named, None)
 
-    def to_steer(self, name: str) -> OperationRecord | None:
-        """Return the open operation that `is_called` by `name`, or else the latest. Raises Refused if several are."""
+    def to_steer(self, name: str, verb: str) -> OperationRecord | None:
+        """Return the open operation that `is_called` by `name`, or else the latest. Raises Refused if several are.
+
+        Of those that have the same command, the `verb` `resume` means the first, and any other the last in line.
+        """
         named = [record for record in self.open if record.is_called(name)]
+        named.sort(key=lambda record: record.is_waiting, reverse=verb == "resume")
+        named = list({record.command: record for record in named}.values())
         if len(named) > 1:
             commands = [f"`farmctl {record.command}`" for record in named]
             raise runner.OPERATION_UNCLEAR.error(whats=[record.what for record in named], commands=commands)
@@ -75,7 +81,7 @@ class OperationBook:
         """
         is_replaced = False
         for record in reversed([record for record in self.records if record.repeats(changed)]):
-            if record.is_running:
+            if record.is_pending or record.step == IN_LINE:
                 continue
             if is_replaced and record.is_open:
                 self._records[record.ident] = ended(
@@ -83,30 +89,34 @@ class OperationBook:
                 )
             is_replaced |= record.phase is not OperationPhase.FAILED or record.request == "abort"
 
-    def new_record(self, now_s: float, **fields: Any) -> OperationRecord:
+    def new_record(self, now_s: float, leader_id: int = 0, **fields: Any) -> OperationRecord:
         """Return the record of an operation with these `fields` that begins at `now_s`. The book does not change."""
         begun_ms = max([int(now_s * 1000), *(int(ident) + 1 for ident in self._records)])
-        record = OperationRecord(f"{begun_ms:015}", deadline_s=now_s + STEP_S, **fields)
-        inherited = next((earlier.state for earlier in reversed(self.open) if record.repeats(earlier)), {})
+        begun_ms += (leader_id - begun_ms) % MAX_NODES  # No other node makes the same ident.
+        record = OperationRecord(f"{begun_ms:015}", **fields)
         command = f"{record.command} {shlex.quote(record.subject)}" if record.subject else record.command
-        return replace(record, inherited=inherited, command=command)
+        return self.first_run(replace(record, command=command), now_s)
+
+    def first_run(self, record: OperationRecord, now_s: float) -> OperationRecord:
+        """Return the record with which the new or waiting operation `record` begins. The book does not change."""
+        repeated = (earlier for earlier in reversed(self.open) if record.repeats(earlier) and not earlier.is_waiting)
+        inherited = next((earlier.state for earlier in repeated), {})
+        begun = replace(record, phase=OperationPhase.RUNNING, step="start", inherited=inherited)
+        return replace(begun, saves=record.saves + record.is_waiting, deadline_s=now_s + STEP_S)
 
     def lock(self, record: OperationRecord, holders: Iterable[OperationRecord], now_s: float) -> None:
-        """Give this node's lock to the run of `record`, and end each running operation whose leader is lost.
+        """Give this node's lock to the run of `record`, and end each operation before it whose leader is lost.
 
-        `holders` are the records for which `holds_lock` is true. Raises Refused if another operation is among them, or
+        `holders` are the records for which `holds_lock` is true. Raises Refused if one of them is `ahead_of` it, or
         another node has begun that run of the same operation.
         """
-        for holder in holders:
-            if holder.ident != record.ident:
-                raise error_about(holder, runner.OPERATION_RUNS)
+        for holder in ahead_of(record, holders):
+            raise error_about(holder, runner.OPERATION_RUNS)
         known = self._records.get(record.ident, record)
         if known.run > record.run or (known.run == record.run and known.leader != record.leader):
             raise error_about(known, runner.OPERATION_TAKEN_OVER)
-        for lost in self.records:
-            if lost.is_running and lost.ident != record.ident:
-                # The next run number outranks whatever its leader saves behind a broken link.
-                self.merge(ended(replace(lost, run=lost.run + 1), f"{lost.leader} was lost", now_s))
+        for lost in ahead_of(record, self.records):
+            self.merge(given_up(lost, now_s))
         self.merge(record)
 
     def save(self, record: OperationRecord) -> OperationRecord:
@@ -127,14 +137,40 @@ class OperationBook:
         return self.merge(replace(known, request=request, saves=known.saves + 1))
 
 
+def ahead_of(record: OperationRecord, others: Iterable[OperationRecord]) -> list[OperationRecord]:
+    """Return those of `others` that come before `record`: what runs, and then what was asked for earlier and waits.
+
+    An operation that has run before does not line up again.
+    """
+    others = [other for other in others if other.ident != record.ident]
+    earlier = [other for other in others if other.is_waiting and other.ident < record.ident and record.run == 1]
+    return [other for other in others if other.is_running] + earlier
+
+
+def in_line(record: OperationRecord, behind: str, now_s: float) -> OperationRecord:
+    """Return the record with which an operation waits `behind` another, and keeps its place for a step's time."""
+    waiting = replace(record, phase=OperationPhase.WAITING, step=IN_LINE, behind=behind, inherited={})
+    return replace(waiting, saves=record.saves + 1, deadline_s=now_s + STEP_S)
+
+
+def line_text(record: OperationRecord) -> str:
+    """Return the sentence that tells whoever has asked for the operation `record` that it waits."""
+    return f"the {record.what} waits in line behind the {record.behind}"
+
+
+def given_up(record: OperationRecord, now_s: float) -> OperationRecord:
+    """Return the end of an operation whose leader is lost. It outranks whatever that saves behind a broken link."""
+    return ended(replace(record, run=record.run + 1), f"{record.leader} was lost", now_s)
+
+
 def holds_lock(record: OperationRecord, now_s: float, *, answers: bool, is_heard: bool) -> bool:
-    """Return whether the operation in `record` keeps other operations away.
+    """Return whether the operation in `record` keeps other operations away, or keeps its place in the line.
 
     It does while the farmd of its leader `answers`. Until its step's deadline it also does while the leader `is_heard`
     by heartbeats, or was told to reboot.
     """
     may_return = (is_heard or record.awaits_reboot) and now_s <= record.deadline_s
-    return record.is_running and (answers or may_return)
+    return record.is_pending and (answers or may_return)
 
 
 def next_run(record: OperationRecord, leader: str, now_s: float, **changes: Any) -> OperationRecord:
@@ -163,6 +199,8 @@ def ended(record: OperationRecord, failure: str, now_s: float) -> OperationRecor
 
 def findings_about(record: OperationRecord, now_s: float, *, has_lock: bool) -> list[Finding]:
     """Return what `status` says of the open operation `record`. `has_lock` is the result of `holds_lock`."""
+    if record.is_waiting:
+        return [runner.OPERATION_WAITS(**_values(record), behind=record.behind)]
     if has_lock:
         kinds = [runner.OPERATION_UNDER_WAY] + [runner.OPERATION_OVERDUE] * (now_s > record.deadline_s)
         drained = [record.order["node"]] if record.kind == "remove" else record.state.get("drained", [])

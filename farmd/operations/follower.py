@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -13,7 +13,7 @@ from farmd.compat.operations import downgraded_progress
 from farmd.findings.catalogue.api import NO_SUCH_PATH
 from farmd.findings.catalogue.rolling import ROLL_PEER_TOO_OLD
 from farmd.findings.catalogue.runner import OPERATION_DIED, OPERATION_ENDED
-from farmd.model.operations import OperationPhase, OperationProgress, OperationRecord
+from farmd.model.operations import IN_LINE, OperationPhase, OperationProgress, OperationRecord
 from farmd.operations import clock
 from farmd.operations.book import error_about
 from farmd.operations.clients import Clients
@@ -39,9 +39,18 @@ def begin(cluster: Clients, kind: str, order: object) -> str:
     return str(answer.data["record"]["ident"])
 
 
-def start(cluster: Clients, kind: str, order: object) -> Steps[None]:
-    """Begin an operation of `kind` with the dataclass `order`, and `follow` it."""
-    yield from follow(cluster, begin(cluster, kind, order))
+def start(cluster: Clients, kind: str, order: object, discard: Callable[[], object] = lambda: None) -> Steps[None]:
+    """Begin an operation of `kind` with the dataclass `order`, and `follow` it.
+
+    If it never runs, `discard` is called, to delete what its steps would have deleted.
+    """
+    follower = None
+    try:
+        follower = _Follower(cluster, begin(cluster, kind, order))
+        yield from _follow_to_end(cluster, follower)
+    finally:
+        if follower is None or (follower.has_ended and follower.has_only_waited):
+            discard()
 
 
 def steer(cluster: Clients, name: str, command: str, changes: Mapping[str, Any] | None = None) -> Steps[None]:
@@ -56,6 +65,8 @@ def steer(cluster: Clients, name: str, command: str, changes: Mapping[str, Any] 
     record = from_json(OperationRecord, answer.data["record"])
     if command == "resume":
         yield from follow(cluster, record.ident)
+    elif record.step == IN_LINE and record.request == "abort":
+        yield done(f"the {record.what} is taken out of the line", answer.node)
     elif not record.is_running and record.request != "abort":
         yield done(f"the {record.what} has ended already, so there is nothing to abort", answer.node)
     else:
@@ -74,7 +85,10 @@ def follow(cluster: Clients, name: str) -> Steps[None]:
     Ctrl-C cancels the operation, whose remaining steps are still yielded. If anybody has cancelled or aborted it, the
     last step says so, and KeyboardInterrupt is raised.
     """
-    follower = _Follower(cluster, name)
+    yield from _follow_to_end(cluster, _Follower(cluster, name))
+
+
+def _follow_to_end(cluster: Clients, follower: _Follower) -> Steps[None]:
     try:
         yield from _follow_or_cancel(cluster, follower)
     except KeyboardInterrupt:
@@ -92,9 +106,10 @@ def _follow_or_cancel(cluster: Clients, follower: _Follower) -> Steps[None]:
         if follower.has_ended:
             raise
         client = cluster.patient(_BEGIN_S).client()
-        retry(lambda: client.steer_operation(follower.name, "cancel"), _BEGIN_S, is_unreached, _AGAIN_S)
+        answer = retry(lambda: client.steer_operation(follower.name, "cancel"), _BEGIN_S, is_unreached, _AGAIN_S)
         text = "cancelling it. A command that runs is left to end. After another Ctrl-C, that goes on without farmctl"
-        yield Progress("cancel", text, kind="remark")
+        if answer.data["record"]["step"] != IN_LINE:
+            yield Progress("cancel", text, kind="remark")
         yield from follower.follow()
 
 
@@ -107,6 +122,11 @@ class _Follower:
         self._cluster = cluster
         self.record: OperationRecord | None = None
         self._seen = 0
+
+    @property
+    def has_only_waited(self) -> bool:
+        """Whether the operation had not got beyond the line when it was last seen."""
+        return self.record is not None and self.record.step == IN_LINE
 
     def follow(self) -> Steps[None]:
         """Yield the operation's new steps until it ends, across reboots and changes of its leader."""
@@ -123,13 +143,13 @@ class _Follower:
                 yield replay(step)
             if self.has_ended:
                 return
-            if not record.is_running and (tries_left := tries_left - 1) <= 0:
+            if not record.is_pending and (tries_left := tries_left - 1) <= 0:
                 yield self._end_without_log(record)
                 return
             if not is_from_leader:
                 if record.is_running and not data["holds_lock"]:
                     raise error_about(record, OPERATION_DIED)
-                if record.is_running and not was_silent:
+                if record.is_pending and not was_silent:
                     yield Progress("waiting", f"waiting for {record.leader}, which runs the {record.what}")
                 clock.sleep(_AGAIN_S)
             was_silent = not is_from_leader

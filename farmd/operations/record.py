@@ -55,6 +55,13 @@ def as_line(progress: Progress) -> str:
     return json.dumps(step) + "\n"
 
 
+def append_step(output: Path, progress: Progress) -> None:
+    """Log `progress` for an operation that has no process yet. Raises OSError."""
+    for file, line in ((output, f"{progress.line}\n"), (steps_file(output), as_line(progress))):
+        with file.open("a", encoding="utf-8", errors="replace") as stream:
+            stream.write(line)
+
+
 def replay(step: StepData) -> Progress:
     """Return a recorded `step` as progress, or raise the error or interrupt with which it ended the operation."""
     if step["step"] == INTERRUPTED:

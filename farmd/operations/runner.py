@@ -59,6 +59,7 @@ class OperationKind(Generic[OrderT, StateT]):
     """Makes all checks that need the cluster, and only reads. It runs after `check`, in a thread of farmd.
 
     farmd's sandbox hides /home, /root, /tmp and other users' files, so what lies there is for the first steps to check.
+    It runs again when the operation has waited in line, so its steps should not depend on what another one does.
     The clients have an administrator's rights, and whoever has the kind's `role` sees the plan.
     """
     undo: Callable[[Run[OrderT, StateT]], Steps[None]] | None = None
@@ -148,17 +149,27 @@ def conduct(
     try:
         last = yield from _carry_out(run)
     except FarmError as error:
-        text = paragraph(error.subject, error.cause, error.next_step)
-        last = Progress("error", text, values=error_data(error), outcome="error", kind="remark")
-        failure = error.cause.encode(errors="replace").decode()  # The API takes no file name that is no UTF-8.
+        last, failure = end_by_error(error)
     except KeyboardInterrupt:
-        failure = "it was aborted" if run.record.request == "abort" else "it was cancelled"
-        last = Progress(INTERRUPTED, failure, outcome="error", kind="remark")
+        last, failure = end_by_request(run.record.request)
     if last.outcome == "error":
         phase = OperationPhase.STOPPED if run.has_state else OperationPhase.FAILED
     with suppress(FarmError), uninterrupted():  # After an error, farmd takes the end from the log.
         run.save(phase=phase, failure=failure, deadline_s=clock.wall_s(), awaits_reboot=False)
     yield last
+
+
+def end_by_error(error: FarmError) -> tuple[Progress, str]:
+    """Return the last step of an operation that `error` has ended, and its record's `failure`."""
+    text = paragraph(error.subject, error.cause, error.next_step)
+    failure = error.cause.encode(errors="replace").decode()  # The API takes no file name that is no UTF-8.
+    return Progress("error", text, values=error_data(error), outcome="error", kind="remark"), failure
+
+
+def end_by_request(request: str) -> tuple[Progress, str]:
+    """Return the last step of an operation that a person's `request` has ended, and its record's `failure`."""
+    failure = "it was aborted" if request == "abort" else "it was cancelled"
+    return Progress(INTERRUPTED, failure, outcome="error", kind="remark"), failure
 
 
 def _carry_out(run: Run[Any, Any]) -> Steps[Progress]:

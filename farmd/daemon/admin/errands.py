@@ -3,22 +3,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from starlette.requests import Request
 
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.admin.operations import Operations
+from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.controller import Controller
 from farmd.daemon.runtime.routes import ApiRoute, NoBody
-from farmd.findings.catalogue.admin import CANNOT_REMOVE_ITSELF, NO_SUCH_OPERATION
-from farmd.findings.catalogue.module_commands import NO_SUCH_MODULE
+from farmd.findings.catalogue.admin import NO_SUCH_OPERATION
 from farmd.host.launch import Launcher
 from farmd.model.answers import Operation
-from farmd.model.operations import RemovalOrder
+from farmd.model.operations import OperationRecord, RemovalOrder
+from farmd.model.plans import Consent
 from farmd.model.rolling import DRAIN_S, ModuleRollOrder
 from farmd.model.runtime.callers import AccessRole
+from farmd.operations.book import line_text
 from farmd.operations.record import OperationLog
 
 _ERRANDS = {"removal": "removal", "checkup": "checkup", "restart": "restart"}
@@ -34,8 +36,8 @@ class ErrandRoutes(Controller):
         self.routes = (
             ApiRoute("/v1/errands/{errand}", "Errand", self._show),
             ApiRoute("/v1/checkup", "Operation", self._examine, "POST", AccessRole.CONTROL),
-            ApiRoute("/v1/members/{member}/remove", "Operation", self._remove, "POST"),
-            ApiRoute("/v1/restarts/{module}", "Operation", self._restart, "POST", AccessRole.CONTROL),
+            ChangeRoute("/v1/members/{member}/remove", "Operation", self._remove),
+            ChangeRoute("/v1/restarts/{module}", "Operation", self._restart, least=AccessRole.CONTROL),
         )
         self._config = config
         self._launcher = launcher
@@ -54,25 +56,30 @@ class ErrandRoutes(Controller):
         await self._launcher.detach("farm-checkup", "farmd.cli", words, self._config.state_dir / "checkup.txt")
         return Operation(accepted=True, text=f"{self._config.me.name} is being examined")
 
-    async def _remove(self, request: Request, member: str, *, force: bool = False, alone: bool = False) -> Operation:
-        """Start `farmctl node remove` for a node in the background."""
-        if member == self._config.me.name:
-            raise CANNOT_REMOVE_ITSELF.error(node=member)
-        await self._operations.begin("remove", RemovalOrder(member, force, alone), request.state.caller.account)
-        return Operation(accepted=True, text=f"{member} is being removed")
+    async def _remove(
+        self, request: Request, consent: Consent, member: str, *, force: bool = False, alone: bool = False
+    ) -> Prepared:
+        """Begin the removal of a node."""
+        answer = Operation(accepted=True, text=f"{member} is being removed")
+        order = RemovalOrder(member, force, alone)
+        return await self._operations.prepare("remove", order, request.state.caller, consent, _saying(answer))
 
     async def _restart(
         self,
         request: Request,
+        consent: Consent,
         module: str,
         *,
         stopstart: bool = False,
         force: bool = False,
         within_seconds: int = DRAIN_S,
-    ) -> Operation:
-        """Start a rolling restart of a module, one node after the other."""
-        if module not in (module_names := [config.name for config in self._config.modules]):
-            raise NO_SUCH_MODULE.error(module=module, known=", ".join(module_names) or "none")
+    ) -> Prepared:
+        """Begin a rolling restart of a module, one node after the other."""
+        answer = Operation(accepted=True, text=f"{module} restarts on one node after the other")
         order = ModuleRollOrder(module, stopstart=stopstart, force=force, within_seconds=within_seconds)
-        await self._operations.begin("restart", order, request.state.caller.account)
-        return Operation(accepted=True, text=f"{module} restarts on one node after the other")
+        return await self._operations.prepare("restart", order, request.state.caller, consent, _saying(answer))
+
+
+def _saying(answer: Operation) -> Callable[[OperationRecord], Operation]:
+    """Return the function that gives `answer` for an operation that has begun, and another for one that waits."""
+    return lambda record: Operation(accepted=True, text=line_text(record)) if record.is_waiting else answer

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""farmd's part in planned operations: the lock, the copies of the records, and the process that runs the steps.
+"""farmd's part in planned operations: the lock, the line, the copies of the records, and the process of the steps.
 
 `farmd.operations.book` has the rules, and `farmd.operations.runner` is the other end.
 """
@@ -18,7 +18,7 @@ from urllib.parse import unquote
 
 from starlette.requests import Request
 
-from farmd.base.errors import FarmError, PeerError, Refused, TimedOut, writing
+from farmd.base.errors import BadRequest, FarmError, PeerError, Refused, TimedOut, writing
 from farmd.base.net.codec import from_json, to_json
 from farmd.base.terminal import printable
 from farmd.base.waiting import in_loose_thread
@@ -31,22 +31,27 @@ from farmd.daemon.runtime.routes import ApiRoute, Query
 from farmd.daemon.runtime.state_file import StateFile
 from farmd.findings.catalogue import runner
 from farmd.findings.catalogue.api import ROLE_TOO_LOW
+from farmd.findings.catalogue.patching import PATCH_RUNS
+from farmd.findings.catalogue.revisions import CHANGE_UNDER_WAY
+from farmd.findings.consent import require_consent
 from farmd.findings.finding import Finding
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.model.cluster.nodes import NodeId
-from farmd.model.operations import OperationProgress, OperationRecord
+from farmd.model.operations import IN_LINE, STEP_S, OperationPhase, OperationProgress, OperationRecord
 from farmd.model.plans import ChangePlan, Consent
 from farmd.model.runtime.callers import AccessRole, Caller
 from farmd.operations import book
 from farmd.operations.clients import Clients
 from farmd.operations.kinds import load_kind
-from farmd.operations.record import OperationLog, cancel_file, is_operation_running, steps_file
+from farmd.operations.progress import UNREACHED, Progress
+from farmd.operations.record import OperationLog, append_step, cancel_file, is_operation_running, steps_file
+from farmd.operations.runner import end_by_error, end_by_request
 
 _PROCESS = LastingProcess("farm-operation", "farmd.operations", ())
 _LATEST_LOGS = {"upgrade": "upgrade/progress", "remove": "removal.txt", "restart": "restart.txt"}
 """Links in the state folder to a kind's latest log. The console reads them, also that of an older release."""
 _RUNNING_S, _STOPPED_S = 2.0, 30.0
-"""Seconds between two comparisons of the copies, while an operation runs or has stopped."""
+"""Seconds between two comparisons of the copies, while an operation is pending or has stopped."""
 _ANSWER_S, _STEER_S, _EXIT_S = 3.0, 25.0, 10.0
 _WAIT_S, _POLL_S = 1.0, 0.1
 
@@ -96,35 +101,51 @@ class Operations(Controller):
         self._between_changes = between_changes
         self._folder = config.state_dir / "operations"
         self._file = StateFile.of_type(list[OperationRecord], self._folder / "records.json", [])
-        self._stored = self._file.read()
+        self._line_file = StateFile.of_type(list[OperationRecord], self._folder / "line.json", [])
+        """One waiting record in `_file` would keep release 7227c079 from reading any, after an upgrade is undone."""
+        self._stored, self._stored_line = self._file.read(), self._line_file.read()
         self.book = book.OperationBook(self._stored or former_deployments(config.state_dir, self._me))
+        for record in self._stored_line:
+            self.book.merge(record)
+        self._unconfirmed = {record.ident for record in self._stored_line}
+        """The waiting operations from before farmd's start, until most nodes have compared their copies."""
         self._lost: set[str] = set()
-        """The running operations that did not hold the lock when their leader was last asked."""
+        """The operations that did not hold the lock or their place when their leader was last asked."""
         self._starting = asyncio.Lock()
+        self._next_try_s = 0.0
+        """After a node has refused its lock, no waiting operation asks for it again before this time."""
 
     async def step(self) -> StepResult:
-        """Compare the open operations with the other nodes' copies, and start one again whose process has vanished."""
+        """Compare the open operations with the other nodes' copies, and start one whose turn it is.
+
+        One whose process has vanished is started again.
+        """
         for record in self.book.open:
             if record.leader != self._me:
-                await self._refresh(record)
+                record = await self._refresh(record)
+                if record.is_waiting and record.ident in self._lost and time.time() > record.deadline_s:
+                    await self._spread(await self._keep(book.given_up(record, time.time())))
                 continue
-            answers = await self._spread(record)
+            has_majority = 2 * await self._spread(record) > len(self._nodes.others) - 1
+            if record.is_waiting:
+                await self._move_up(record.ident, has_majority=has_majority)
+                continue
             async with self._starting:
                 record = self._find(record.ident)
                 if record.is_running and record.leader == self._me and not await self._is_running(record):
-                    await self._after_cut_off(record.ident, has_majority=2 * answers > len(self._nodes.others) - 1)
+                    await self._after_cut_off(record.ident, has_majority=has_majority)
         if not (records := self.book.open):
             return StepResult()
-        again_s = _RUNNING_S if any(record.is_running for record in records) else _STOPPED_S
+        again_s = _RUNNING_S if any(record.is_pending for record in records) else _STOPPED_S
         return StepResult(self._findings(), again_s=again_s)
 
     async def show(self) -> ControllerStatus:
-        """Report each operation that runs or has stopped. Orders and states stay out: they are for administrators."""
+        """Report each operation that is open. Orders and states stay out: they are for administrators."""
         names = ("ident", "kind", "what", "by", "leader", "phase", "step", "node")
         data: list[dict[str, object]] = []
         for record in self.book.open:
             data.append({name: str(getattr(record, name)) for name in names})
-            if record.is_running and self._has_lock(record) and record.state.get("new_modules"):
+            if self._has_lock(record) and record.state.get("new_modules"):
                 data[-1]["new_modules"] = record.state["new_modules"]
         return ControllerStatus(data, self._findings())
 
@@ -147,13 +168,14 @@ class Operations(Controller):
     ) -> Prepared:
         """Check and plan an operation of the kind `kind_name` with the dataclass `order`, for a `ChangeRoute`.
 
-        The run begins it on this node, and returns the `answer` for its record. The route checks the role.
+        The run begins it on this node or puts it in the line, and returns the `answer` for its record.
+        The route checks the role.
         """
         if not caller.role.may(AccessRole.ADMIN):
             consent = replace(consent, accept=())  # The operation's steps have an administrator's rights.
 
         async def run() -> Mapping[str, Any]:
-            return answer(await self.begin(kind_name, order, caller.account, consent))
+            return answer(await self._enter(kind_name, order, caller.account, consent))
 
         return Prepared(await self._plan(kind_name, order), run)
 
@@ -167,17 +189,21 @@ class Operations(Controller):
 
         return await in_loose_thread(check_and_plan)
 
-    async def begin(self, kind_name: str, order: object, by: str, consent: Consent | None = None) -> OperationRecord:
-        """Begin an operation of the kind `kind_name` with the dataclass `order` on this node, for the account `by`.
+    async def begin(self, kind_name: str, order: object, by: str) -> OperationRecord:
+        """Do what `prepare` and its run do, for the account `by`, whose request has no room for consent.
 
-        Raises FarmError if the order is bad, or another operation has the lock. The caller checks the role.
+        Raises FarmError if the order is bad, or its plan needs consent. The caller checks the role.
         """
-        kind, order_data = load_kind(kind_name), to_json(order)
-        if consent is None:
-            await asyncio.to_thread(kind.check, order)
-        names = {"what": kind.what(order), "command": kind.command, "by": by, "consent": consent or Consent()}
+        require_consent(await self._plan(kind_name, order), Consent())
+        return await self._enter(kind_name, order, by, Consent())
+
+    async def _enter(self, kind_name: str, order: object, by: str, consent: Consent) -> OperationRecord:
+        kind = load_kind(kind_name)
+        names = {"kind": kind_name, "what": kind.what(order), "command": kind.command, "by": by, "leader": self._me}
         async with self._starting:
-            record = self.book.new_record(time.time(), kind=kind_name, leader=self._me, order=order_data, **names)
+            record = self.book.new_record(
+                time.time(), self._config.me.id, order=to_json(order), consent=consent, **names
+            )
             return await self._start(record)
 
     async def steer(
@@ -186,9 +212,9 @@ class Operations(Controller):
         """`resume`, `cancel` or `abort` the operation that is called `name`, and return its record.
 
         Its leader does that. If the leader is away, this node takes over, but it resumes nothing that holds the lock.
-        A resumed operation gets `changes` in place of those fields of its order.
+        A resumed operation gets `changes` in place of its order's limits of time, or its `force`.
         """
-        record = await self._refresh(self.book.to_steer(name) or self._find(name))
+        record = await self._refresh(self.book.to_steer(name, verb) or self._find(name))
         if record.is_open and record.leader != self._me and self._config.member(record.leader):
             with suppress(PeerError, TimedOut):
                 path, body = f"/v1/operations/{record.ident}/{verb}", {"changes": dict(changes or {})}
@@ -198,12 +224,16 @@ class Operations(Controller):
             record = self._find(record.ident)
             if record not in self.book.open or (verb == "resume" and self._has_lock(record)):
                 return record
+            if record.is_waiting:
+                return record if verb == "resume" else await self._take_out_of_line(record, verb)
             if record.is_running and record.leader == self._me:
                 return await self._interrupt(record, verb)
             if verb == "cancel":
                 if record.is_running:
                     raise book.error_about(record, runner.OPERATION_DIED)
                 return record
+            if fixed := [name for name in changes or () if name != "force" and not name.endswith("_seconds")]:
+                raise runner.BAD_OPERATION.error(cause=f"another {printable(fixed[0])} would need another plan")
             order = to_json(_read_order(record.kind, record.order | dict(changes or {})))
             is_undone = not load_kind(record.kind).goes_on
             request = "abort" if verb == "abort" else ""
@@ -230,7 +260,7 @@ class Operations(Controller):
         One whose leader is away forbids nothing, not even during a planned reboot: the change may be its removal.
         """
         for holder in await self._holders():
-            if holder.ident != operation and not holder.awaits_reboot:
+            if holder.is_running and holder.ident != operation and not holder.awaits_reboot:
                 raise book.error_about(holder, runner.OPERATION_RUNS)
 
     # -- the lock and the copies ------------------------------------------------------------------------------------
@@ -245,12 +275,16 @@ class Operations(Controller):
 
     def _has_lock(self, record: OperationRecord) -> bool:
         """Return whether the operation `record` held the lock when its leader was last asked."""
-        return record.is_running and (record.leader == self._me or record.ident not in self._lost)
+        return record.is_running and self._has_place(record)
+
+    def _has_place(self, record: OperationRecord) -> bool:
+        """Return whether the operation `record` held the lock or a place in the line when its leader was last asked."""
+        return record.is_pending and (record.leader == self._me or record.ident not in self._lost)
 
     async def _holders(self) -> list[OperationRecord]:
-        """Ask the leaders of the running operations, and return the records of those that hold the lock."""
-        records = [await self._refresh(record) for record in self.book.open if record.is_running]
-        return [record for record in records if self._has_lock(record)]
+        """Ask the leaders of the pending operations, and return the records of those that hold the lock or a place."""
+        records = [await self._refresh(record) for record in self.book.open if record.is_pending]
+        return [record for record in records if self._has_place(record)]
 
     async def _refresh(self, record: OperationRecord) -> OperationRecord:
         """Compare `record` with its leader's copy, or else with all others. Note if it is lost; return the newest."""
@@ -284,7 +318,7 @@ class Operations(Controller):
     async def _exchange(self, node: str, record: OperationRecord, *, takes_lock: bool = False) -> bool:
         """Send `record` to `node`, keep that node's copy if it is newer, and return whether the node has answered.
 
-        A node of an older release counts as silent. With `takes_lock`, raises Refused if the node refuses its lock.
+        A node without that route counts as silent. With `takes_lock`, raises Refused if the node refuses its lock.
         """
         body = to_json(RecordBody(to_json(record), takes_lock))
         within_s = _STEER_S if takes_lock else _ANSWER_S
@@ -293,7 +327,7 @@ class Operations(Controller):
         except FarmError as error:
             if takes_lock and isinstance(error, Refused):
                 raise
-            return False
+            return record.is_waiting and isinstance(error, BadRequest)  # From release 7227c079.
         await self._keep(from_json(OperationRecord, answer.data["record"]))
         return True
 
@@ -301,7 +335,7 @@ class Operations(Controller):
         """Give this node's lock to the run of `record`. Raises Refused if an operation or a change has it."""
         await self._holders()
         async with self._between_changes():
-            self.book.lock(record, filter(self._has_lock, self.book.records), time.time())
+            self.book.lock(record, filter(self._has_place, self.book.records), time.time())
         self._lost.discard(record.ident)
         await self._store()
 
@@ -319,28 +353,101 @@ class Operations(Controller):
 
     async def _store(self) -> None:
         """Write the book to the disk if it has changed, and take a step soon. A full disk ends no operation."""
-        if (records := self.book.records) != self._stored:
-            self._stored = records
+        records = [record for record in self.book.records if not record.is_waiting]
+        line = [record for record in self.book.records if record.is_waiting]
+        has_line_changed = line != self._stored_line
+        if records != self._stored or has_line_changed:
+            self._stored, self._stored_line = records, line
             with suppress(OSError):
                 await asyncio.to_thread(self._folder.mkdir, 0o700, exist_ok=True)
-                await self._file.write(self.book.records)
+                await self._file.write(self._stored)
+                if has_line_changed:
+                    await self._line_file.write(self._stored_line)
             self.wake()
+
+    # -- the line ---------------------------------------------------------------------------------------------------
+
+    async def _line_up(self, record: OperationRecord, behind: str) -> OperationRecord:
+        """Let this node's operation `record` wait `behind` another, and say so in its log if that is news."""
+        waiting = await self._keep(book.in_line(record, behind, time.time()))
+        if waiting.is_waiting and behind != record.behind:
+            step = Progress(IN_LINE, book.line_text(waiting), values={"behind": behind}, kind="remark")
+            await self._log(waiting, step)
+        await self._spread(waiting)
+        return waiting
+
+    async def _move_up(self, ident: str, *, has_majority: bool) -> None:
+        """Keep the place of this node's waiting operation `ident`, or plan it again and start it if it is its turn.
+
+        Unless this node `has_majority`, it trusts neither its disk nor another leader's silence: it may be cut off.
+        """
+        async with self._starting:
+            if not (record := self._find(ident)).is_waiting:
+                return
+            if time.time() > record.deadline_s:
+                await self._leave_line(record, *end_by_error(book.error_about(record, runner.OPERATION_LOST_PLACE)))
+                return
+            ahead = book.ahead_of(record, self.book.records)
+            if holders := [other for other in ahead if self._has_place(other)]:
+                if holders[-1].what != record.behind or time.time() > record.deadline_s - STEP_S / 2:
+                    await self._line_up(record, holders[-1].what)
+                return
+        if has_majority:
+            self._unconfirmed.discard(ident)
+        is_certain = has_majority or not (ahead or ident in self._unconfirmed)
+        if is_certain and time.monotonic() >= self._next_try_s:
+            await self._take_turn(record)
+
+    async def _take_turn(self, record: OperationRecord) -> None:
+        """Start the waiting operation `record` if its consent covers today's plan, and else end it."""
+        try:
+            require_consent(await self._plan(record.kind, _read_order(record.kind, record.order)), record.consent)
+            async with self._starting:
+                if self._find(record.ident) == record and not await self._launcher.is_shutting_down():
+                    await self._start(self.book.first_run(record, time.time()))
+        except UNREACHED:
+            return  # The last operation may have restarted a farmd. The deadline ends the tries.
+        except FarmError as error:
+            async with self._starting:
+                if self._find(record.ident) == record:
+                    await self._leave_line(record, *end_by_error(error))
+
+    async def _take_out_of_line(self, record: OperationRecord, verb: str) -> OperationRecord:
+        """End the waiting operation `record`, which a person wants to `cancel` or `abort`."""
+        run = record.run + (record.leader != self._me)  # As in `book.given_up`.
+        return await self._leave_line(replace(record, request=verb, run=run), *end_by_request(verb))
+
+    async def _leave_line(self, record: OperationRecord, last: Progress, failure: str) -> OperationRecord:
+        """End the waiting operation `record` with `failure`, and log the step `last` for its followers."""
+        record = await self._keep(book.ended(record, failure, time.time()))
+        await self._log(record, last)
+        await self._spread(record)
+        return record
+
+    async def _log(self, record: OperationRecord, progress: Progress) -> None:
+        with suppress(OSError):
+            await asyncio.to_thread(append_step, self.log_of(record), progress)
 
     # -- the process ------------------------------------------------------------------------------------------------
 
     async def _start(self, record: OperationRecord) -> OperationRecord:
         """Take the lock of all present nodes for the run of `record`, and start its process. Raises FarmError.
 
-        The nodes are asked in the order of their names, so that of two operations one gets all locks.
+        The nodes are asked in the order of their names, so that of two operations one gets all locks. A first run that
+        is not next waits in line instead, and its waiting record is returned.
         """
-        for holder in await self._holders():
-            if holder.ident != record.ident:
-                raise book.error_about(holder, runner.OPERATION_RUNS)
+        if ahead := book.ahead_of(record, await self._holders()):
+            if record.run > 1:
+                raise book.error_about(ahead[0], runner.OPERATION_RUNS)
+            return await self._line_up(record, ahead[-1].what)
         try:
             for node in sorted([self._me, *await self._present_nodes()]):
                 await (self._lock_here(record) if node == self._me else self._exchange(node, record, takes_lock=True))
             await self._launch(record)
         except FarmError as error:
+            if record.run == 1 and (behind := _work_under_way(error)):
+                self._next_try_s = time.monotonic() + _RUNNING_S / 2
+                return await self._line_up(record, behind)
             if (known := self.book.find(record.ident)) is not None and known.rank == record.rank:
                 await self._spread(await self._keep(book.ended(record, error.cause, time.time())))
             raise
@@ -433,7 +540,7 @@ class Operations(Controller):
         """Resume, cancel or abort the operation with an ident, or the only open one of `KIND` or `KIND:SUBJECT`."""
         if verb not in ("resume", "cancel", "abort"):
             raise runner.BAD_OPERATION.error(cause=f"{verb!r} is none of resume, cancel and abort")
-        record = self.book.to_steer(operation) or self._find(operation)
+        record = self.book.to_steer(operation, verb) or self._find(operation)
         _require_role(request, record.kind)
         return self._answer(await self.steer(record.ident, verb, request.state.caller, changes))
 
@@ -442,7 +549,10 @@ class Operations(Controller):
         record = _read_record(body.record)
         if body.takes_lock:
             await self._lock_here(record)
-        return self._answer(await self._keep(record))
+        record = await self._keep(record)
+        if record.is_waiting and "consent" not in body.record:  # Release 7227c079 must learn that it does not run.
+            record = replace(record, phase=OperationPhase.FAILED, failure="it waits in line")
+        return self._answer(record)
 
     async def _save(self, body: RecordBody) -> OperationProgress:
         """Keep the record from an operation's process. The other nodes have a new state or an end before the answer."""
@@ -452,6 +562,13 @@ class Operations(Controller):
         if (record.state, record.phase, record.awaits_reboot) != (before.state, before.phase, before.awaits_reboot):
             await self._spread(record)
         return self._answer(record)
+
+
+def _work_under_way(error: FarmError) -> str:
+    """Return the name of the work for whose sake a node has refused its lock with `error`; "" for another error."""
+    if CHANGE_UNDER_WAY.matches(error):
+        return "change of settings"
+    return str(error.values["what"]) if runner.OPERATION_RUNS.matches(error) or PATCH_RUNS.matches(error) else ""
 
 
 def _require_role(request: Request, kind: str) -> None:

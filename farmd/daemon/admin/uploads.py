@@ -58,10 +58,10 @@ class Uploads(Controller):
         """By application: the folder into which an archive is being received."""
 
     async def step(self) -> StepResult:
-        """Delete the archives that neither arrive nor belong to a running operation."""
+        """Delete the archives that neither arrive nor belong to an operation that waits or runs."""
         folders = await asyncio.to_thread(lambda: list(self._folder.glob("*")))
-        running = [record for record in self._operations.book.open if _is_upload(record) and record.is_running]
-        needed = {*self._arriving.values(), *(Path(record.order["archive"]).parent for record in running)}
+        pending = [record for record in self._operations.book.open if _is_upload(record) and record.is_pending]
+        needed = {*self._arriving.values(), *(Path(record.order["archive"]).parent for record in pending)}
         for folder in set(folders) - needed:
             await asyncio.to_thread(shutil.rmtree, folder, ignore_errors=True)
         return StepResult(again_s=_SWEEP_S if needed else None)
@@ -132,7 +132,7 @@ class Uploads(Controller):
         result: Literal["", "done", "failed"] = ""
         if steps and steps[-1]["outcome"]:
             result = "done" if steps[-1]["outcome"] == "done" else "failed"
-        elif not steps and not record.is_running:
+        elif not steps and not record.is_pending:
             result = "done" if record.phase is OperationPhase.DONE else "failed"
         elif record.run > 1 or record.leader != self._me:
             await asyncio.sleep(1)

@@ -51,7 +51,8 @@ from farmd.modules.supervisor import ModuleSupervisor
 _CONDITION = "secrets"
 _LIST = "/v1/secrets"
 _BUSY_S = 0.5
-_PROPOSAL_S = 300.0
+_PROPOSAL_S = 24 * 3600.0
+"""Its operation may wait in line behind a long patch."""
 _DRAIN_S = 3.0
 """An outdated application's requests get so long to end, before its restart."""
 
@@ -74,6 +75,15 @@ class SecretsInUse:
     application: str = ""
     changes: dict[str, str | None] = field(default_factory=dict, repr=False)
     outdated: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Proposal:
+    """The changes of an operation that has yet to run, and must not record them."""
+
+    application: str
+    changes: dict[str, str | None] = field(repr=False)
+    until_s: float
 
 
 class ApplicationSecrets(Controller):
@@ -122,8 +132,9 @@ class ApplicationSecrets(Controller):
         self._in_use_file = StateFile.of_type(SecretsInUse, config.run_dir / "secrets-in-use.json", SecretsInUse())
         self._in_use = self._in_use_file.read()
         self._writing = asyncio.Lock()
-        self._proposals: dict[str, tuple[str, dict[str, str | None]]] = {}
-        """By id: the application and the changes of an operation that is about to begin, and must not record them."""
+        self._proposals_file = StateFile.of_type(dict[str, Proposal], config.run_dir / "secrets-proposed.json", {})
+        self._proposals = self._proposals_file.read()
+        """By id. They outlast a restart of farmd, but not a boot."""
         self._has_asked = self._was_away = False
         self._compare_s = 0.0
         self._unwritten: dict[str, Finding] = {}
@@ -154,6 +165,7 @@ class ApplicationSecrets(Controller):
             await self._fetch_from(self._nodes.others)  # The operation's last message may have missed this node.
             await self._write_files(ended_roll=roll)
         await self._write_files()
+        self._set_proposals(self._proposals)
         self._report_conditions()
         for application in self._in_use.outdated:
             await self._restart_outdated(application)
@@ -338,7 +350,7 @@ class ApplicationSecrets(Controller):
         return {"names": names, "is_deployed": application in self._applications, "is_outdated": is_outdated}
 
     async def _propose(self, application: str, body: SecretsBody) -> Mapping[str, Any]:
-        """Check changes to an application's secrets, and keep them in memory for the operation that makes them.
+        """Check changes to an application's secrets, and keep them for the operation that makes them.
 
         The answer has the `names` of the secrets that would change, and the id of the `proposal`.
         """
@@ -349,16 +361,24 @@ class ApplicationSecrets(Controller):
             if body.values[name] is None:
                 raise catalogue.NO_SUCH_SECRET.error(name=name, application=application)
         ident = os.urandom(8).hex()
-        self._proposals[ident] = application, changes
-        asyncio.get_running_loop().call_later(_PROPOSAL_S, self._proposals.pop, ident, None)
+        if changes:
+            self._set_proposals(self._proposals | {ident: Proposal(application, changes, time.time() + _PROPOSAL_S)})
         return {"names": sorted(changes), "proposal": ident}
 
     async def _claim_proposal(self, application: str, *, proposal: str) -> Mapping[str, Any]:
         """Return the changes of a proposal to its operation, and forget them."""
-        proposed_for, changes = self._proposals.pop(proposal, ("", {}))
-        if proposed_for != application:
+        claimed = self._proposals.get(proposal)
+        if claimed is None or claimed.application != application:
             raise catalogue.NO_SECRET_PROPOSAL.error(application=application)
-        return {"values": changes}
+        self._set_proposals({ident: other for ident, other in self._proposals.items() if ident != proposal})
+        return {"values": claimed.changes}
+
+    def _set_proposals(self, proposals: Mapping[str, Proposal]) -> None:
+        """Keep those of `proposals` that have not expired."""
+        valid = {ident: proposal for ident, proposal in proposals.items() if proposal.until_s > time.time()}
+        if valid != self._proposals:
+            self._proposals = valid
+            self._proposals_file.try_write(valid)
 
     async def _try(self, application: str, body: SecretsBody) -> Operation:
         """Give changed secrets to the processes that start on this node while a rolling operation holds it."""

@@ -21,6 +21,19 @@ STEP_OF_OPERATION = ROLL_UNDER_WAY.variant(
     "{turn:? ({turn})}",
     remedy=OPERATION_UNDER_WAY.remedy,
 )
+OPERATION_WAITS = warning(
+    "operation-waits",
+    "the {what} by {by} waits in line{behind:? behind the }{behind}",
+    "It begins by itself. `farmctl {command} --abort` takes it out of the line",
+    runbook="operations",
+)
+OPERATION_LOST_PLACE = refusal(
+    "operation-lost-place",
+    "the {what}",
+    "it has lost its place in the line, because {node} was away or could not reach the other nodes",
+    "Nothing was changed. Run the command again",
+    runbook="operations",
+)
 OPERATION_OVERDUE = warning(
     "operation-overdue",
     "the {what} by {by} is overdue in its step `{step}`{turn:? at }{turn}",

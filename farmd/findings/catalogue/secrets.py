@@ -72,7 +72,7 @@ NO_SUCH_SECRET = refusal(
 NO_SECRET_PROPOSAL = refusal(
     "secret-change-lost",
     "the new secrets of {application}",
-    "farmd has restarted before it could use them, so the old ones stay",
+    "the node has rebooted, or a day has passed, before farmd could use them, so the old ones stay",
     "Give the command again",
 )
 SECRET_CHANGE_UNDONE = refusal(

@@ -102,8 +102,10 @@ class History:
         server = self._any_server()
         kind, order, is_doomed = self._order(operation, server)
         body = {"kind": kind, "order": to_json(order)}
+        earlier = set(self.judge.earlier)
         if answer := await self._ask(server, f"begin {order}", "POST", "/v1/operations", body):
             self._leader, self._kind, ident = server, kind, answer["record"]["ident"]
+            self.judge.earlier[ident] = earlier
             self.judge.doomed |= {ident} if is_doomed else set()
             if self.random.random() < 0.2:
                 terminal = self._any_server()
@@ -238,7 +240,9 @@ class History:
         if scheduler.processes or is_booting or not all(server.farmd for server in servers):
             return False
         records = ((server, record) for server in servers for record in server.farmd.operations.book.open)
-        has_work = any(record.is_running and record.leader == server.name for server, record in records)
+        has_work = any(
+            record.is_waiting or (record.is_running and record.leader == server.name) for server, record in records
+        )
         return not (has_work or any(server.job or self.cluster.lease_of(server).ident for server in servers))
 
     async def _await_end(self):

@@ -18,6 +18,9 @@ class Judge:
         """The operations that apply a folder which must fail."""
         self.overtaken = set()
         """The operations after which another one has changed something. Only a person may wake them."""
+        self.earlier = {}
+        """By operation: those that had been accepted when it was asked for."""
+        self.begun = []
         self.outcomes, self.disturbed = [], set()
         self._actor = None
         self._former_actors = []
@@ -48,6 +51,11 @@ class Judge:
 
     def before_undrain(self, node):
         assert node not in self.foreign_drains, f"a foreign drain has ended: that of {node}"
+
+    def before_first_run(self, operation):
+        jumpers = [other for other in self.begun if operation in self.earlier.get(other, ())]
+        assert not jumpers, f"the line is jumped: {operation} begins after {jumpers}"
+        self.begun.append(operation)
 
     def before_call(self, process, method, target, body):
         """Note that the operation's `process` makes a call. One that changes a node must be the only such process."""

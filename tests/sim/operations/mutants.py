@@ -7,7 +7,7 @@ from farmd.daemon.admin.operations import Operations
 from farmd.daemon.membership.drain_owners import DrainOwners
 from farmd.daemon.modules.rolling import RollingNode
 from farmd.daemon.runtime.controller import StepResult
-from farmd.operations import apply_folder, orphan
+from farmd.operations import apply_folder, book, orphan
 from farmd.operations.rolling import Roll
 from tests.sim.operations.history import FAULTS
 from tests.sim.operations.server import returning
@@ -28,13 +28,20 @@ def _no_steps(*_, **__):
     return 1
 
 
+def _only_running(record, others):
+    return [other for other in others if other.is_running and other.ident != record.ident]
+
+
 def _lease_ends_first(cluster, ident, paths, _, go_back=orphan.go_back_alone):
     go_back(cluster, ident, paths, None)
 
 
 MUTANTS = {
     "no-lock": Mutant(
-        [(Operations, "_has_lock", lambda *_: False)], "two operations at once", "upgrade", ("begin_another",)
+        [(Operations, "_has_place", lambda *_: False)], "two operations at once", "upgrade", ("begin_another",)
+    ),
+    "the-line-has-no-order": Mutant(
+        [(book, "ahead_of", _only_running)], "the line is jumped", "patch", ("begin_another",)
     ),
     "settings-change-beside-an-operation": Mutant(
         [(Operations, "refuse_change", returning(None))], "two operations at once", "deploy", ("change_settings",)

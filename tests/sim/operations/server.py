@@ -161,6 +161,8 @@ class Server:
 
     async def detach(self, _, __, words, ___):
         assert not self.runs_operation, f"{self.name} starts an operation's unit that runs already"
+        if words[-1] == "1":
+            self.cluster.judge.before_first_run(words[-2])
         self.operation = self.spawn(partial(operation_process.main, words))
         self.operation.server = self
 

@@ -116,8 +116,8 @@ async def test_a_node_shows_the_patch_that_it_has_begun(ask, operations):
     shown = await ask("GET", "/v1/patch")
     assert (shown["is_running"], shown["is_done"], shown["begun_at"][:10]) == (True, False, utc_text()[:10])
     assert operations.book.find(shown["operation"]).request == "cancel"
-    with raises_kind(found.PATCH_RUNS):
-        await ask("POST", "/v1/operations", {"kind": "patch", "order": {"reboot": True}})
+    second = await ask("POST", "/v1/operations", {"kind": "patch", "order": {"reboot": True}})
+    assert second["record"]["phase"] == "waiting"
 
 
 def store_former_patch(folder, **fields):
