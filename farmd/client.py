@@ -339,7 +339,11 @@ class Client:
         `data_of`, `data_on`: a new mirror's module, and the server whose files become its content;
         `remove`, `third_vote`, `keys`: change only that.
         """
-        return self._call("POST", "/v1/configuration", "Change", wanted)
+        return self._change("POST", "/v1/configuration", "Change", wanted)
+
+    def plan_configuration(self, **wanted: Any) -> Answer[dict[str, Any]]:
+        """Return the plan of `change_configuration`, as the JSON of a `ChangePlan`. Raises what that would raise."""
+        return self._call("POST", "/v1/plans/configuration", "ChangePlan", wanted)
 
     def compare_configuration(self, **wanted: Any) -> Answer[dict[str, Any]]:
         """Return what `change_configuration` would change. Raise ConfigError if the change would be refused."""
@@ -650,12 +654,16 @@ class Client:
         body |= {"ports": " ".join(wanted.ports), "directories": "\n".join(wanted.directories)}
         return self._call("POST", f"/v1/catalogue/{quote(name, safe='')}", "ModulePlan", body)
 
-    def examine_mirror(self, directories: Sequence[str], other: str, mirror_port: int) -> Answer[dict[str, str]]:
-        """Check whether a new mirror can begin with this node's files. `loses` says why those on
-        `other` may be better.
+    def examine_mirror(
+        self, directories: Sequence[str], other: str, mirror_port: int, services: Sequence[str] = ()
+    ) -> Answer[dict[str, str]]:
+        """Check whether a new mirror can begin with this node's files. `loses` says why those on `other` may be better.
+
+        It is refused if the database of `services` loses commits, and farmd cannot change that.
         """
         body = {"directories": "\n".join(directories), "with": other, "mirror_port": mirror_port}
-        return self._call("POST", "/v1/mirror-plan", "MirrorPlan", body)
+        query = f"?{urlencode({'service': services}, doseq=True)}" if services else ""  # Release 7227c079 ignores it.
+        return self._call("POST", f"/v1/mirror-plan{query}", "MirrorPlan", body)
 
     def container_needs(self, needs: ContainerNeeds) -> Answer[LackingData]:
         """Return which of `needs` the node does not meet."""

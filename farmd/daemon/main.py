@@ -233,7 +233,9 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
             partial(coordinator.reloaded.update, reloaded_files(configs, coordinator.archive, files))
         )
     daemon.add(
-        ConfigurationRoutes(coordinator, newest.config, daemon.why_held_up, is_in_force=not waits, view=daemon.view)
+        ConfigurationRoutes(
+            coordinator, newest.config, daemon.why_held_up, is_in_force=not waits, view=daemon.view, call=nodes.call
+        )
     )
     _run(daemon, lambda: clear_host(newest.config))
 

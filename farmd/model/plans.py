@@ -7,6 +7,9 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Protocol
 
+DATA_SET_ASIDE = "data-set-aside"
+"""The code of the risk that a mirror replaces data on its standby which may be the better ones."""
+
 
 class Needs(StrEnum):
     """The consent that a risk needs."""

@@ -6,7 +6,8 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import asdict, replace
+from functools import partial
 from typing import Any
 
 from farmd.base.errors import AnswerLost, DaemonUnreachable, FarmError
@@ -14,6 +15,7 @@ from farmd.base.phrases import duration, listed
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.client import Answer, Client
 from farmd.compat.sentences import is_confirmation
+from farmd.findings.catalogue.consent import PLAN_STALE
 from farmd.findings.catalogue.operations import (
     RELOAD_NOT_ACCEPTED,
     RELOAD_TIMED_OUT,
@@ -24,6 +26,7 @@ from farmd.findings.catalogue.operations import (
     VOTERS_LATE,
 )
 from farmd.findings.catalogue.revisions import EDIT_BLOCKS_ROLLBACK, LAST_CHANGE_UNDONE, REVISION_TAKEN_BACK
+from farmd.findings.consent import unanswered_plan
 from farmd.model.answers import ProblemData
 from farmd.model.cluster.nodes import SILENT
 from farmd.operations.clients import Clients
@@ -70,8 +73,7 @@ def commit(cluster: Clients, *, shows_difference: bool = False, **wanted: Any) -
     `wanted` are the arguments of `Client.change_configuration`. With `shows_difference`, also yield the difference, the
     warnings and the revision's number.
     """
-    client = patient_client(cluster)
-    answer = yield from slow_call(lambda: _submit(client, wanted), "the nodes to agree")
+    answer = yield from _submit_with_consent(cluster, wanted)
     revision = answer.data["revision"]
     if shows_difference:
         yield from warnings_of("revision", answer.warnings, is_in_answer=True)
@@ -93,20 +95,6 @@ def before_last_change(cluster: Clients) -> int:
         _refuse_beside_an_edit(cluster.client(), revision)
     _refuse_if_taken_back(revision, cluster.client().revisions().data["revisions"])
     return revision
-
-
-def preview_rollback(cluster: Clients, target: int, **wanted: Any) -> Steps[None]:
-    """Yield the difference that a rollback to revision `target` would make, if any. Changes nothing.
-
-    `wanted` are further arguments of `Client.compare_configuration`. Raises NotFound if there is no such revision.
-    """
-    client = patient_client(cluster)
-    client.revision(target)
-    difference = ""
-    with suppress(FarmError):  # A rollback has rules of its own, and says itself if it is refused.
-        difference = client.compare_configuration(revision=target, **wanted).data["difference"]
-    if difference:
-        yield Progress("difference", difference)
 
 
 def reload(cluster: Clients) -> Steps[None]:
@@ -233,13 +221,27 @@ def _timing_slack() -> int:
         return 1
 
 
-def _submit(client: Client, wanted: Mapping[str, Any]) -> Answer[dict[str, Any]]:
-    """Send the configuration change `wanted` to farmd, and return its answer.
+def _submit_with_consent(cluster: Clients, wanted: Mapping[str, Any]) -> Steps[Answer[dict[str, Any]]]:
+    """Send the change `wanted` to farmd, and return its answer. Yields reminders, but none while a person is asked."""
+    if (consenter := cluster.consenter) is not None and consenter.is_dry_run:
+        return patient_client(cluster).change_configuration(**wanted)
+    client = patient_client(cluster if consenter is None else replace(cluster, consenter=None))
+    try:
+        return (yield from slow_call(partial(_submit, client, wanted, {}), "the nodes to agree"))
+    except FarmError as error:
+        if consenter is None or (plan := unanswered_plan(error)) is None:
+            raise
+    consent = asdict(consenter.consent_to(plan))
+    return (yield from slow_call(partial(_submit, client, wanted, consent), "the nodes to agree"))
+
+
+def _submit(client: Client, wanted: Mapping[str, Any], consent: Mapping[str, Any]) -> Answer[dict[str, Any]]:
+    """Send the configuration change `wanted` to farmd with the fields of `consent`, and return its answer.
 
     If a restart of farmd cuts the answer off, the request is sent to the new farmd, unless a retry is unsafe.
     """
     try:
-        return client.change_configuration(**wanted)
+        return client.change_configuration(**wanted, **consent)
     except AnswerLost:
         # Do not repeat a request that removes a server or changes keys. A person may run the command again.
         if wanted.keys() & {"remove", "keys"}:
@@ -248,7 +250,12 @@ def _submit(client: Client, wanted: Mapping[str, Any]) -> Answer[dict[str, Any]]
     files = {key: wanted[key] for key in ("farm_toml", "modules") if key in wanted}
     answer = client.compare_configuration(**files) if wanted.get("confirm_s") or "modules" in files else None
     if answer is None or answer.data["difference"]:
-        answer = client.change_configuration(**wanted)
+        try:
+            answer = client.change_configuration(**wanted, **consent)
+        except FarmError as error:
+            if not PLAN_STALE.matches(error):
+                raise
+            answer = client.change_configuration(**wanted)  # If farmd took the first request, no risk is left.
     revision = answer.data["revision"]
     if answer.data["difference"] or wanted.get("confirm"):
         return answer

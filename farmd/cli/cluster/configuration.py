@@ -8,12 +8,18 @@ from typing import Annotated
 
 import typer
 
+from farmd.base.errors import FarmError
+from farmd.base.net.codec import from_json
 from farmd.base.phrases import listed
 from farmd.base.places import DEFAULT_CONFIG
+from farmd.base.terminal import printable
+from farmd.cli.consent import plan_text
 from farmd.cli.operation import AbortOption, AttachOption, ResumeOption, steered
 from farmd.cli.options import ConfigOption
-from farmd.cli.session import Session, verb
+from farmd.cli.output import print_note
+from farmd.cli.session import Session, verb, with_json_data
 from farmd.findings.catalogue.cluster_folder import FOLDER_USAGE
+from farmd.model.plans import ChangePlan
 from farmd.operations import change
 
 FileArgument = Annotated[
@@ -56,11 +62,11 @@ def apply(
     ] = False,
     accept: Annotated[
         list[str] | None,
-        typer.Option(
-            "--accept", metavar="overwrite|empty", help="DIR: for the first publication, as in `farmctl sync`"
-        ),
+        typer.Option("--accept", metavar="CODE", help="Take a risk that --yes does not cover. The plan names its code"),
     ] = None,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="DIR: do not ask, and open ports in the firewalls")] = False,
+    yes: Annotated[
+        bool, typer.Option("--yes", "-y", help="Agree to the plan. DIR: also open ports in the firewalls")
+    ] = False,
     restore: Annotated[
         bool, typer.Option("--restore", help="DIR: each new database begins with its newest backup")
     ] = False,
@@ -80,7 +86,7 @@ def apply(
     if steered(session, "apply", attach, resume, abort, has_order=file is not None or dry_run):
         return
     is_folder = file is not None and file.is_dir()
-    if session.node if is_folder else prune or accept or restore:
+    if session.node if is_folder else prune or restore:
         raise FOLDER_USAGE.error()
     if file is not None and is_folder:
         from farmd.cli.module.install import terminal_operator
@@ -91,21 +97,32 @@ def apply(
         request = FolderRequest(cluster, operator, file, dry_run, prune, tuple(accept or ()), confirm, alone, restore)
         session.follow(request.run(config))
     elif dry_run:
-        _show_difference(session, file)
+        _show_difference(session, file, confirm, alone=alone)
     else:
         session.follow(change.apply(session, farm_toml=_read_farm_toml(file), confirm_s=confirm, alone=alone))
 
 
-def _show_difference(session: Session, file: Path | None) -> None:
-    """Print what applying `file`, or else the node's own files, would change in the cluster's configuration."""
-    answer = change.patient_client(session).compare_configuration(farm_toml=_read_farm_toml(file))
+def _show_difference(session: Session, file: Path | None, confirm_s: int, *, alone: bool) -> None:
+    """Print the plan to apply `file`, or else the node's own files, and which nodes have loaded other files."""
+    client, farm_toml = change.patient_client(session), _read_farm_toml(file)
+    answer = client.compare_configuration(farm_toml=farm_toml)
     others = [
         f"{name} has loaded other files, which `farmctl apply` here replaces. "
         f"See `farmctl --node {name} apply --dry-run`"
         for name in answer.data.get("differing", ())
     ]
-    parts = [answer.data["difference"], answer.data.get("node_edit"), *others]
-    session.print_answer(answer, "\n\n".join(filter(None, parts)) or "nothing would change")
+    notes = [answer.data.get("node_edit"), *others]
+    try:
+        plan = client.plan_configuration(farm_toml=farm_toml, confirm_s=confirm_s, alone=alone).data
+    except FarmError:
+        if answer.data["difference"]:  # The edit cannot be applied now, but its author wants to see it.
+            print_note(printable(answer.data["difference"]))
+            raise
+    else:
+        answer = with_json_data(answer, plan=plan)
+        if plan["steps"]:
+            notes.insert(0, plan_text(from_json(ChangePlan, plan)))
+    session.print_answer(answer, "\n\n".join(filter(None, notes)) or "nothing would change")
 
 
 @verb()

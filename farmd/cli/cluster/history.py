@@ -18,7 +18,6 @@ from farmd.base.phrases import listed
 from farmd.base.terminal import printable
 from farmd.cli import sync
 from farmd.cli.cluster.configuration import AloneOption
-from farmd.cli.options import YesOption, require_consent
 from farmd.cli.output import local_clock, print_note, table, warn
 from farmd.cli.session import Session, verb, with_json_data
 from farmd.client import Answer
@@ -77,13 +76,12 @@ def rollback(
     alone: AloneOption = False,
     message: sync.NoteOption = "",
     accept: sync.LossOption = None,
-    yes: YesOption = False,
 ) -> None:
     """Undo a release, or a change of settings or modules.
 
-    Later changes of the same shared path, module or farm.toml are undone with it. At a terminal it shows all that, and
-    asks. A release goes back node by node, with checks; an application's takes its farm-app.toml along. Migrations,
-    keys, nodes and their addresses stay as they are.
+    Later changes of the same shared path, module or farm.toml are undone with it. It shows all that, and asks. A script
+    needs --yes. A release goes back node by node, with checks; an application's takes its farm-app.toml along.
+    Migrations, keys, nodes and their addresses stay as they are.
 
     Without CHANGE, at a terminal, it offers the last change of any kind. In a script that means `config`, so say
     `farmctl rollback release` there. A plain number takes the whole configuration back TO that revision.
@@ -95,7 +93,6 @@ def rollback(
         cause = "it can follow only the word `release`"
         raise APPLICATION_ROLLS_BACK_ALONE.error(option="APPLICATION", cause=cause, application=printable(application))
     at_terminal = sys.stdin.isatty() and not session.json
-    asks = at_terminal and not yes
     is_whole_config = name is None or name == HistoryKind.CONFIG or name.isdecimal()
     entries: list[ChangeEntry] = []
     if is_whole_config:
@@ -118,27 +115,22 @@ def rollback(
                 f"farmctl: warning: the last change is {last.name}, {only}. `farmctl rollback {last.name}` undoes it"
             )
     if name is not None and name.startswith(HistoryKind.RELEASE):
-        _undo_release(session, entries, name, message, accept or (), asks=asks)
+        _undo_release(session, entries, name, message, accept or ())
     elif name is not None and not is_whole_config:
-        _undo_config(session, entries, _find_change(entries, name), alone=alone, asks=asks)
+        _undo_config(session, entries, _find_change(entries, name), alone=alone)
     else:
         target = int(name) if name and name.isdecimal() else change.before_last_change(session)
-        if at_terminal:
-            later = [entry for entry in entries if entry.kind is HistoryKind.CONFIG and entry.number > target]
-            session.follow(change.preview_rollback(session, target))
-            _show_undone(later)
-        if asks:
-            require_consent(f"Take the configuration back to revision {target}?")
+        _show_undone([entry for entry in entries if entry.kind is HistoryKind.CONFIG and entry.number > target])
         session.follow(change.apply(session, revision=target, alone=alone))
 
 
 def _undo_release(
-    session: Session, entries: Sequence[ChangeEntry], name: str, message: str, accept: Sequence[str], *, asks: bool
+    session: Session, entries: Sequence[ChangeEntry], name: str, message: str, accept: Sequence[str]
 ) -> None:
     """Roll the shared paths of the release `name` back to the version before it, node by node.
 
     `entries` is the history of changes, `message` the rollback's note in it, and `accept` the losses that the user
-    accepts. Asks first if `asks` is set. Changes nothing if farmd has undone that release already. Raises FarmError if
+    accepts. Changes nothing if farmd has undone that release already. Raises FarmError if
     the release is unknown, is itself an undo, or has no version before it.
     """
     release = _find_change(entries, name)
@@ -156,17 +148,13 @@ def _undo_release(
     _show_undone(undone)
     if migrated := [entry.name for entry in undone if entry.has_migration]:
         warn([f"a rollback does not undo the migration of {listed(migrated)}: the old code meets the new database"])
-    if asks:
-        require_consent(f"Take {printable(listed(paths))} back to {goal.name}, node by node?")
     sync.roll_back_release(session, goal.number, paths, message, accept)
 
 
-def _undo_config(
-    session: Session, entries: Sequence[ChangeEntry], first: ChangeEntry, *, alone: bool, asks: bool
-) -> None:
+def _undo_config(session: Session, entries: Sequence[ChangeEntry], first: ChangeEntry, *, alone: bool) -> None:
     """Undo the configuration change `first`, with the later changes of the same parts in the history `entries`.
 
-    Asks first if `asks` is set. `alone` goes on even if most nodes cannot be reached. Raises FarmError if `first` was
+    `alone` goes on even if most nodes cannot be reached. Raises FarmError if `first` was
     never confirmed, is itself an undo, or changed nothing.
     """
     if first.is_rejected:
@@ -177,10 +165,7 @@ def _undo_config(
     undone = undone_with(entries, first)
     later = [entry for entry in entries[entries.index(first) :] if entry.kind is HistoryKind.CONFIG]
     restriction: dict[str, Any] = {} if parts_of(undone) == parts_of(later) else {"only": parts_of(undone)}
-    session.follow(change.preview_rollback(session, first.number - 1, **restriction))
     _show_undone(undone)
-    if asks:
-        require_consent(f"Undo {listed([entry.name for entry in undone])}?")
     session.follow(change.apply(session, revision=first.number - 1, alone=alone, **restriction))
 
 

@@ -18,7 +18,7 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from farmd.base.clock import boot_ns, utc_text
 from farmd.base.errors import FarmError, writing
@@ -57,6 +57,8 @@ _REKEYING_NS = 25_000_000_000
 """How long servers may have different keys while new keys spread. A server that was stalled needs seconds to ask."""
 _OTHER_ADDRESS = 64
 """OpenSSL's error code for a certificate that has the right authority but names another address."""
+
+_T = TypeVar("_T")
 
 MakeFiles = Callable[[Revision], tuple[ClusterFiles, str]]
 """Takes the present revision; returns the next revision's files and the change in words. May raise any FarmError."""
@@ -132,6 +134,8 @@ class ChangeCoordinator:
         self.reloaded: dict[RevisionRank, ClusterFiles] = {}  # See `files.reloaded_files`.
         self._one_at_a_time = asyncio.Lock()
         """One change is made or taken at a time on this server."""
+        self._was_installed_late = False
+        """A command has finished an install, and farmd has not read those files yet."""
         self.refuse_during_operation: Callable[[str], Awaitable[None]] = _refuse_nothing
         """Raises Refused while a planned operation runs, unless it is the one whose ident is passed."""
         self.before_missed_changes: Callable[[Revision, Revision], Awaitable[None]] = _note_nothing
@@ -172,6 +176,12 @@ class ChangeCoordinator:
 
     # -- commands of people -----------------------------------------------------------------------------------------
 
+    async def prepare(self, draft: Callable[[Revision], _T]) -> _T:
+        """Return what `draft` makes of the revision that a change would build on, while no revision is installed."""
+        async with self._one_at_a_time:
+            self._was_installed_late |= await asyncio.to_thread(self._install)  # Or its old files look like an edit.
+            return await asyncio.to_thread(lambda: draft(self.basis()))
+
     async def change(
         self,
         make: MakeFiles,
@@ -198,7 +208,7 @@ class ChangeCoordinator:
         A running operation refuses the change, unless its ident is `operation`, or that is None, or with `alone`.
         """
         async with self._one_at_a_time:
-            was_installed_late = await asyncio.to_thread(self._install)
+            self._was_installed_late |= await asyncio.to_thread(self._install)
             old = await asyncio.to_thread(self.newest)
             basis = await asyncio.to_thread(self.basis)
             if not is_verdict:
@@ -207,11 +217,12 @@ class ChangeCoordinator:
             files, why = await asyncio.to_thread(make, basis)
             is_same = old.number and old.files == basis.files == files and not old.confirm_s
             # A new revision replaces what some nodes have reloaded. That would come into force when the others fail.
-            if is_same and (was_installed_late or len({*(await self.heard()).values()} - {None}) <= 1):
-                if was_installed_late:
+            if is_same and (self._was_installed_late or len({*(await self.heard()).values()} - {None}) <= 1):
+                if self._was_installed_late and not is_trial:
+                    self._was_installed_late = False
                     self._reload()
                 return Changed(old, old, ())
-            if operation is not None and not (alone or is_trial):
+            if operation is not None and not alone:
                 await self.refuse_during_operation(operation)
             confirms = is_verdict and files == basis.files
             await asyncio.to_thread(self._check_in_time, old, confirms)
@@ -317,8 +328,9 @@ class ChangeCoordinator:
         """Install the newest archived revision and reload, if its files are not installed yet."""
         async with self._one_at_a_time:
             await asyncio.to_thread(self._archive_revision_zero)
-            if not await asyncio.to_thread(self._install):
+            if not (await asyncio.to_thread(self._install) or self._was_installed_late):
                 return
+            self._was_installed_late = False
         self._reload()
 
     async def catch_up(self, others: Sequence[Member], *, is_in_force: bool = False) -> None:

@@ -83,6 +83,11 @@ class ChangeBody(WantedFiles):
     first_primaries: dict[str, Any] | None = None
     """For several modules, the node whose files each new mirror begins with."""
 
+    @property
+    def is_verdict(self) -> bool:
+        """Whether it confirms or undoes the newest revision. A rollback of some parts may keep that."""
+        return bool(self.confirm) or (self.revision is not None and self.only is None)
+
 
 @dataclass(frozen=True)
 class DifferenceBody(WantedFiles):

@@ -39,8 +39,8 @@ def check_revision(
     heard: Collection[NodeId] = (),
     alone: bool = False,
     has_undo: bool = False,
-) -> FarmConfig:
-    """Check the change from the revision `old` to the files `new` against the rules, and return `new` parsed.
+) -> tuple[FarmConfig, FarmConfig]:
+    """Check the change from the revision `old` to the files `new` against the rules, and return both parsed.
 
     Raises Refused if a rule forbids it. `via` says how the change comes, and so which rules apply. `serving` says which
     nodes serve which clients now, and `heard` has the nodes that are not silent. `has_undo` means that farmd undoes the
@@ -66,7 +66,7 @@ def check_revision(
         has_undo=has_undo,
     )
     rules.check(proposal)
-    return after
+    return before, after
 
 
 def check_undo(applied: ClusterFiles, new: ClusterFiles, farm_toml: Path) -> None:

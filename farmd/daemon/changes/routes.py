@@ -4,10 +4,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any
+from functools import partial
+from typing import Any, NoReturn
 
 from starlette.requests import Request
 
@@ -19,11 +20,13 @@ from farmd.cluster.protocol.values.binary import read_voter_set
 from farmd.config.farm.values import FarmConfig
 from farmd.config.store_url import cluster_store_url
 from farmd.daemon.changes import packages
-from farmd.daemon.changes.coordinator import ChangeCoordinator
+from farmd.daemon.changes.coordinator import ChangeCoordinator, Changed
 from farmd.daemon.changes.edits import MODULE_TOML, rolled_back_files, with_module, with_module_tomls, without_member
 from farmd.daemon.changes.files import parse_for_this_node
 from farmd.daemon.changes.host_rules import check_attachment, check_node_table
 from farmd.daemon.changes.initial_data import MirrorContent
+from farmd.daemon.changes.module_guards import CallNode, refuse_unsafe_removals, with_first_data
+from farmd.daemon.changes.plans import RevisionDraft, configuration_plan
 from farmd.daemon.changes.proposal import Via
 from farmd.daemon.changes.requests import (
     ChangeBody,
@@ -46,10 +49,17 @@ from farmd.daemon.changes.warnings import (
     weights_warnings,
 )
 from farmd.daemon.policy.prediction import Prediction
+from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, StepResult
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.daemon.runtime.store_check import make_store_folder
-from farmd.findings.catalogue.api import CONFIRM_OUT_OF_RANGE, NOT_A_REVISION, REVISION_UNREADABLE, SEVERAL_CHANGES
+from farmd.findings.catalogue.api import (
+    CONFIRM_OUT_OF_RANGE,
+    NOT_A_REVISION,
+    PEER_TIMED_OUT,
+    REVISION_UNREADABLE,
+    SEVERAL_CHANGES,
+)
 from farmd.findings.catalogue.changes import CHANGE_UNDONE, EDIT_NOT_APPLIED, NODE_HAS_REPLICA
 from farmd.findings.catalogue.configuration import (
     CERTIFICATE_MISMATCH,
@@ -64,6 +74,7 @@ from farmd.findings.catalogue.configuration import (
 from farmd.findings.finding import Finding
 from farmd.joining import certificates, farm_text
 from farmd.model.answers import Operation
+from farmd.model.cluster.nodes import NodeId
 from farmd.model.cluster.view import View
 from farmd.model.runtime.callers import AccessRole
 from farmd.revisions import folder, rekeying
@@ -82,6 +93,11 @@ async def _no_view() -> None:
     """Return no view. The default for the `view` callback where no engine runs."""
 
 
+async def _no_answer(node: str, *_: object, within_s: float = 0) -> NoReturn:
+    """The default for `call` where no node can be asked."""
+    raise PEER_TIMED_OUT.error(node=node, within_s=within_s)
+
+
 class ConfigurationRoutes(Controller):
     """The API routes that show and change the configuration, for users and for the other nodes."""
 
@@ -96,6 +112,7 @@ class ConfigurationRoutes(Controller):
         *,
         is_in_force: bool,
         view: Callable[[], Awaitable[View | None]] = _no_view,
+        call: CallNode = _no_answer,
     ) -> None:
         """Declare the routes of the configuration, whose changes `coordinator` carries out.
 
@@ -106,7 +123,7 @@ class ConfigurationRoutes(Controller):
         admin = AccessRole.ADMIN
         self.routes = (
             ApiRoute("/v1/configuration", "Configuration", self._current, least=admin),
-            ApiRoute("/v1/configuration", "Change", self._change, "POST"),
+            ChangeRoute("/v1/configuration", "Change", self._change),
             ApiRoute("/v1/configuration/difference", "Change", self._compare, "POST", is_command=False),
             ApiRoute("/v1/packages", "Package", self._examine, "POST", is_command=False),
             ApiRoute("/v1/configuration/revisions", "RevisionList", self._all, least=admin),
@@ -116,7 +133,7 @@ class ConfigurationRoutes(Controller):
             ApiRoute(NEWEST, "NewestRevision", self._newest, "POST", is_command=False),
         )
         self._coordinator, self._held_up = coordinator, held_up
-        self._config = config
+        self._config, self._call = config, call
         self._is_in_force = is_in_force
         self._view = view if is_in_force else _no_view  # Otherwise the view's groups are not those of `config`.
         self._former: list[str] = []
@@ -240,44 +257,67 @@ class ConfigurationRoutes(Controller):
             "with_warnings": with_warnings,
         }
 
-    async def _change(self, request: Request, body: ChangeBody) -> Mapping[str, Any]:
+    async def _change(self, request: Request, body: ChangeBody) -> Prepared:
         """Make the next revision from the files on this node, another farm.toml, a command, or an earlier revision."""
-        confirm_s, alone, coordinator = body.confirm_s, body.alone, self._coordinator
-        if not 0 <= confirm_s <= _LONGEST_CONFIRM_S:
-            raise CONFIRM_OUT_OF_RANGE.error(confirm_s=confirm_s)
-        by = request.state.caller.on(self._config.me.name).name
-        via = Via.APPLY if body.is_edit else Via.ROLLBACK if body.changes == ["revision"] else Via.COMMAND
-        changes, after, view = "", self._config, await self._view()
-        heard = await coordinator.heard() if via is Via.ROLLBACK else {}
-
-        def make(old: Revision) -> tuple[ClusterFiles, str]:
-            """Return the files that the request asks for as successor of the revision `old`, and the change in words.
-
-            Raises FarmError if a rule refuses them. Also sets `changes` and `after` of the enclosing function.
-            """
-            # Compute the difference now: farmd restarts right after the change, which could cut off a slow answer.
-            nonlocal changes, after
-            files, why = self._reviewed_files(body, old)
-            serving = None if view is None else Prediction(self._config, view)
-            after = check_revision(
-                via, old, files, coordinator, serving, heard=heard, alone=alone, has_undo=confirm_s > 0
-            )
-            if files == old.files and not body.changes and (aside := folder.edits_aside(coordinator.farm_toml)):
-                raise EDIT_NOT_APPLIED.error(stem=aside[0].stem, aside=aside[0], verb="apply")
-            changes = self._describe_changes(old.files, files, view) if files != old.files else ""
-            if confirm_s:
-                check_undo(coordinator.newest().files, files, coordinator.farm_toml)
-                changes += paragraphs(undo_warnings(coordinator.newest().files, old.files, files))
-            return files, why
-
-        # A rollback of some parts would keep another change that waits for its confirmation.
-        is_verdict = bool(body.confirm) or (body.revision is not None and body.only is None)
+        if not 0 <= body.confirm_s <= _LONGEST_CONFIRM_S:
+            raise CONFIRM_OUT_OF_RANGE.error(confirm_s=body.confirm_s)
+        view, operation = await self._view(), _operation_of(request)
+        heard = await self._coordinator.heard() if body.revision is not None else {}
+        draft = await self._coordinator.prepare(partial(self._draft, body, view, heard))
         firsts = {body.data_of: body.data_on, **(body.first_primaries or {})}
         contents = [MirrorContent(module, str(node)) for module, node in firsts.items() if module]
-        operation = None if body.confirm else _operation_of(request)  # Without the confirmation, an undo would come.
-        made = await coordinator.change(
-            make, by, operation=operation, alone=alone, is_verdict=is_verdict, confirm_s=confirm_s, contents=contents
+        plan = configuration_plan(draft, body, is_in_operation=bool(operation))
+        if not operation:
+            await refuse_unsafe_removals(draft, self._call)
+            plan = await with_first_data(plan, draft, contents, self._call)
+
+        def drafted_files(basis: Revision) -> tuple[ClusterFiles, str]:
+            if (basis.rank, basis.files) != (draft.basis.rank, draft.basis.files):
+                raise overtaken(basis)
+            return draft.files, draft.why
+
+        change = partial(
+            self._coordinator.change,
+            drafted_files,
+            request.state.caller.on(self._config.me.name).name,
+            operation=None if body.confirm else operation,  # Without the confirmation, an undo would come.
+            alone=body.alone,
+            is_verdict=body.is_verdict,
+            confirm_s=body.confirm_s,
+            contents=contents,
         )
+
+        async def run() -> Mapping[str, Any]:
+            if body.third_vote:
+                await asyncio.to_thread(make_store_folder, draft.after.tiebreaker)
+            return self._answer(await change(), draft, body, view)
+
+        has_new_store = draft.after.tiebreaker not in ("", draft.before.tiebreaker)  # Its trial writes into it.
+        return Prepared(plan, run, None if has_new_store else partial(change, is_trial=True))
+
+    def _draft(self, body: ChangeBody, view: View | None, heard: Collection[NodeId], basis: Revision) -> RevisionDraft:
+        """Return what `body` makes of the revision `basis`. Raises FarmError if a rule refuses that."""
+        coordinator, has_undo = self._coordinator, body.confirm_s > 0
+        if not body.is_verdict:
+            check_confirmed(basis)
+        files, why = self._reviewed_files(body, basis)
+        via = Via.APPLY if body.is_edit else Via.ROLLBACK if body.changes == ["revision"] else Via.COMMAND
+        serving = None if view is None else Prediction(self._config, view)
+        before, after = check_revision(
+            via, basis, files, coordinator, serving, heard=heard, alone=body.alone, has_undo=has_undo
+        )
+        is_same = files == basis.files
+        if is_same and not body.changes and (aside := folder.edits_aside(coordinator.farm_toml)):
+            raise EDIT_NOT_APPLIED.error(stem=aside[0].stem, aside=aside[0], verb="apply")
+        findings = [] if is_same else self._warnings(before, after, view)
+        if has_undo:
+            check_undo(coordinator.newest().files, files, coordinator.farm_toml)
+            findings += undo_warnings(coordinator.newest().files, basis.files, files)
+        return RevisionDraft(basis, files, why, before, after, difference(basis.files, files), findings)
+
+    def _answer(self, made: Changed, draft: RevisionDraft, body: ChangeBody, view: View | None) -> Mapping[str, Any]:
+        """Return the answer to the change `made`. It must be quick, because farmd is about to restart."""
+        after, changes = draft.after, draft.diff + paragraphs(draft.warnings)
         node_notes = paragraphs(node_warnings(self._config, after, is_applied=made.new != made.old))
         if made.new == made.old:
             lead = "no change waits for a confirmation here; " if body.confirm else ""
@@ -289,14 +329,17 @@ class ConfigurationRoutes(Controller):
             text += f" but {', '.join(made.later)}: {'; '.join(made.failures)}. They fetch it as soon as they can"
         elif made.later:
             text += f" but {', '.join(made.later)}: they fetch it {'later' if serving else 'before they serve again'}"
-        if is_verdict:
+        if body.is_verdict:
             text += f"; {made.new.why}" if body.confirm else f"; it goes {made.new.why}"
         if serving:  # The farm waits for each node of its view, and only a farmd can fetch the revision.
             text += f". If farmd is stopped on {listed(serving)}, start it: the change may wait for that"
         return _change_answer(made.new, text + node_notes, changes) | {"later": made.later}
 
     async def _compare(self, request: Request, body: DifferenceBody) -> Mapping[str, Any]:
-        """Check a change without making it, and return what it would change. With `ask_all`, all nodes check it."""
+        """Return what a change would alter, even one that only a later step of an operation could make.
+
+        With `ask_all`, all nodes check it.
+        """
         newest = await asyncio.to_thread(self._coordinator.basis)
         if body.is_removal:
             check_confirmed(newest)  # farmctl asks this before it drains the node, or stops the module.
@@ -304,13 +347,13 @@ class ConfigurationRoutes(Controller):
         view = await self._view()
         files, why = await asyncio.to_thread(self._reviewed_files, body, newest)
         serving = None if view is None else Prediction(self._config, view)
-        after = await asyncio.to_thread(check_revision, Via.DIFF, newest, files, self._coordinator, serving)
+        before, after = await asyncio.to_thread(check_revision, Via.DIFF, newest, files, self._coordinator, serving)
         if body.revision is None:
             refuse_spread_databases(self._config, after)
         if body.ask_all:
-            await self._coordinator.change(lambda _: (files, why), self._config.me.name, is_trial=True)
+            await self._coordinator.change(lambda _: (files, why), self._config.me.name, is_trial=True, operation=None)
         diff = await asyncio.to_thread(difference, newest.files, files)
-        findings = await asyncio.to_thread(self._warnings, newest.files, files, view)
+        findings = await asyncio.to_thread(self._warnings, before, after, view)
         changes = diff + paragraphs(findings)
         details: dict[str, Any] = {"diff": diff, "warnings": [finding.text for finding in findings]}
         details["findings"] = [finding.as_problem() for finding in findings]
@@ -329,20 +372,19 @@ class ConfigurationRoutes(Controller):
         """Explain what an uploaded module package would do in this cluster."""
         return await asyncio.to_thread(packages.examine, body, self._coordinator.farm_toml)
 
-    def _describe_changes(self, old: ClusterFiles, new: ClusterFiles, view: View | None = None) -> str:
+    def _describe_changes(self, old: ClusterFiles, new: ClusterFiles) -> str:
         """Return the diff from the files `old` to `new` as text, followed by the warnings about that change.
 
-        With `view`, the current view, weights that would be lost are warned of too. Raises ConfigError if `new` is
-        unusable on this node.
+        Raises ConfigError if the files are unusable on this node.
         """
-        return difference(old, new) + paragraphs(self._warnings(old, new, view))
+        after, before = (parse_for_this_node(files, self._coordinator.farm_toml) for files in (new, old))
+        return difference(old, new) + paragraphs(warnings(before, after))
 
-    def _warnings(self, old: ClusterFiles, new: ClusterFiles, view: View | None) -> list[Finding]:
-        """Return the warnings about a change from the files `old` to `new`.
+    def _warnings(self, before: FarmConfig, after: FarmConfig, view: View | None) -> list[Finding]:
+        """Return the warnings about a change from `before` to `after`.
 
         Unless `view` is None, they include the weights that were set by command in that view and would be lost.
         """
-        after, before = (parse_for_this_node(files, self._coordinator.farm_toml) for files in (new, old))
         return [*warnings(before, after), *weights_warnings(self._config, after, view)]
 
     def _reviewed_files(self, body: WantedFiles, newest: Revision) -> tuple[ClusterFiles, str]:
@@ -362,7 +404,7 @@ class ConfigurationRoutes(Controller):
         """Return the files that `body` asks for, based on the revision `newest`, and the change in words.
 
         A `body` that names no change means the files on this node's disk. Raises FarmError if it names several, is
-        based on an older revision, or is refused. For a new tiebreaker, the store's folder is created.
+        based on an older revision, or is refused.
         """
         if body.based_on not in (None, newest.number):
             raise overtaken(newest)
@@ -393,7 +435,6 @@ class ConfigurationRoutes(Controller):
             case WantedFiles(third_vote=str(place)):
                 if place:
                     place = cluster_store_url(place, self._config.tiebreaker)
-                    make_store_folder(place)
                 keys = folder.read(self._config).keys  # With the store's credentials.
                 voted = farm_text.with_tiebreaker(files.farm_toml, place)
                 return replace(files, farm_toml=voted, keys=keys), f"the tiebreaker is {place or 'removed'}"

@@ -40,6 +40,7 @@ from farmd.findings.catalogue.changes import (
     ROLLBACK_ENDS_MIRROR,
     ROLLBACK_REVIVES_MIRROR,
     UNDO_ENDS_MIRROR,
+    UNDO_REVIVES_MIRROR,
     WITNESS_HAS_CLIENTS,
 )
 from farmd.findings.catalogue.mirror_changes import MIRROR_CHANGE_HAS_NO_UNDO, STANDBY_MOVE_NEEDS_PRIMARY
@@ -187,9 +188,9 @@ def _ends_no_mirror(change: Proposal) -> None:
 
 
 def _revives_no_mirror(change: Proposal) -> None:
-    """Refuse a rollback that would bring back a mirror module that was removed."""
+    """Refuse a rollback or a timed undo that would bring back a mirror module that was removed."""
     if revived := mirrors_of(change.after) - mirrors_of(change.before):
-        raise ROLLBACK_REVIVES_MIRROR.error(module=min(revived))
+        raise (UNDO_REVIVES_MIRROR if change.via is Via.UNDO else ROLLBACK_REVIVES_MIRROR).error(module=min(revived))
 
 
 def _keeps_mirror_contents(change: Proposal) -> None:
@@ -315,7 +316,7 @@ RULES = (
     # One node of a mirror must stay. But a server that was away may skip a move.
     ChangeRule(lambda change: standby_moves(change.before, change.after), {*_BY_REVISION, Via.RELOAD}),
     ChangeRule(_needs_no_person_for_a_mirror, {Via.UNDO}),
-    ChangeRule(_revives_no_mirror, {Via.ROLLBACK}),
+    ChangeRule(_revives_no_mirror, {Via.ROLLBACK, Via.UNDO}),
     ChangeRule(_keeps_applications_as_deployed, {Via.ROLLBACK}),
     ChangeRule(_ends_no_mirror, _ENDS_MIRROR.keys()),
     ChangeRule(_spreads_no_database, {Via.APPLY, Via.COMMAND, Via.RELOAD}),

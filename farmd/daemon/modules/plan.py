@@ -37,6 +37,7 @@ from farmd.daemon.modules.requests import (
 from farmd.daemon.modules.syncing import Lapse, durability_obstacle, unsynced_settings
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.findings.catalogue.cluster_folder import FIRST_DIRECTORY_MISSING
+from farmd.findings.catalogue.databases import NOT_MADE_DURABLE
 from farmd.findings.catalogue.module_commands import (
     IMAGE_TOO_LARGE,
     IMAGE_TOO_SMALL,
@@ -393,17 +394,26 @@ async def examine_other(
 
 
 async def examine_mirror(
-    directories: Sequence[str], other: str, mirror_port: int, config: FarmConfig, nodes: ClusterNodes
+    directories: Sequence[str],
+    other: str,
+    mirror_port: int,
+    config: FarmConfig,
+    nodes: ClusterNodes,
+    services: Sequence[str] = (),
 ) -> dict[str, str]:
     """Check that a new mirror of `directories` could start, and describe what the standby `other` would lose.
 
     The mirror begins with this node's files, and uses `mirror_port`. The result has a `note` for the user, and in
-    `loses` why the standby's data may be the better ones, or "". Raises FarmError if the mirror could not start.
+    `loses` why the standby's data may be the better ones, or "". Raises FarmError if the mirror could not start, or
+    if the database of `services` loses commits and cannot be made durable.
     """
     refuse_unfit_standby(config, other)
     for path in await datafolders.ask("missing", *directories):
         raise FIRST_DIRECTORY_MISSING.error(path=path, me=config.me.name)
     await refuse_closed_ports(config, other, mirror_port)
+    needs_durability = catalogue.durable_script(services) and await unsynced_settings(services)
+    if needs_durability and (cause := await durability_obstacle(services)):
+        raise NOT_MADE_DURABLE.error(unit=services[0], cause=cause)
     return asdict(await examine_other(nodes, other, directories, config.path))
 
 

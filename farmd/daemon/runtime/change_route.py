@@ -31,6 +31,8 @@ class Prepared:
 
     plan: ChangePlan
     run: Callable[[], Awaitable[Mapping[str, Any] | Response]]
+    trial: Callable[[], Awaitable[object]] | None = None
+    """Slow checks that `run` makes itself before it changes anything. They are made here if the plan is only shown."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +64,9 @@ class ChangeRoute(ApiRoute):
         given = await read_fields(request, shape)
         consent = _take_consent(given)
         prepared = await self.answer(**self.arguments(request, body_from(given, shape), consent=consent))
+        is_only_shown = self.only_plans or consent.lacks_yes(prepared.plan) or consent.lacking_codes(prepared.plan)
+        if prepared.trial and is_only_shown:
+            await prepared.trial()
         if self.only_plans:
             return cast(Mapping[str, Any], to_json(prepared.plan))
         require_consent(prepared.plan, consent)

@@ -198,6 +198,14 @@ CHANGE_ENDS_MIRROR = refusal(
     "If modules/{module} is missing or edited here, copy it from another node. To end the mirror, then run `farmctl "
     "module remove {module}`: it says which node has all data",
 )
+CHANGE_DROPS_RUNNING_MIRROR = CHANGE_ENDS_MIRROR.variant(
+    text="it would end the mirror of module {module}, whose application may run on {running} with nobody watching it",
+    remedy="Run `farmctl module remove {module}`",
+)
+UNDO_REVIVES_MIRROR = CHANGE_ENDS_MIRROR.variant(
+    text="it would end the mirror of module {module}, and no undo can bring that back",
+    remedy="Run `farmctl module remove {module}`",
+)
 ROLLBACK_ENDS_MIRROR = CHANGE_ENDS_MIRROR.variant(
     about="rollback",
     text="it would take module {module} away, and leave two replicas of its data that know nothing of each other",

@@ -17,7 +17,7 @@ NOT_A_CLUSTER_FOLDER = refusal(
 FOLDER_USAGE = refusal(
     "folder-usage",
     "apply",
-    "--prune, --accept and --restore need a folder, and a folder is applied without --node",
+    "--prune and --restore need a folder, and a folder is applied without --node",
     "Run `farmctl apply DIR` on the node that has the folder",
     raises=BadRequest,
 )

@@ -12,6 +12,7 @@ from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -21,11 +22,13 @@ from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.daemon.changes.coordinator import ChangeCoordinator
 from farmd.daemon.changes.former_ports import two_databases
+from farmd.daemon.changes.requests import ChangeBody
 from farmd.daemon.changes.round import LOCK, NEWEST, TAKE
 from farmd.daemon.changes.routes import ConfigurationRoutes
 from farmd.daemon.membership.join import ClusterAdmission
 from farmd.joining.token import JoinToken
 from farmd.model.network.rules import Address
+from farmd.model.runtime.callers import AccessRole, Caller
 from farmd.revisions.files import ClusterFiles
 from farmd.revisions.revision import Revision, RevisionRank
 
@@ -129,6 +132,12 @@ class Cluster:
 
 def api_of(keeper: ChangeCoordinator) -> ConfigurationRoutes:
     return ConfigurationRoutes(keeper, keeper.read_from_disk()[0], is_in_force=True)
+
+
+async def agreed_change(api: ConfigurationRoutes, **body: Any) -> Any:
+    """Plan the change `body`, and run it as a step of planned work, whose own plan has the consent."""
+    request = Mock(headers={"farmd-operation": "7"}, **{"state.caller": Caller("ops", AccessRole.ADMIN)})
+    return await (await api._change(request, ChangeBody(**body))).run()
 
 
 class Newcomer:

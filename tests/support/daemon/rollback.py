@@ -6,17 +6,13 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
 
-from farmd.daemon.changes.requests import ChangeBody
-from farmd.model.runtime.callers import AccessRole, Caller
-from tests.support.daemon.coordinator import Cluster, api_of
+from tests.support.daemon.coordinator import Cluster, agreed_change, api_of
 
 
 def order(cluster: Cluster, **body: Any) -> int:
     """Order a change by the API of node0. Returns the revision's number."""
-    request = Mock(**{"state.caller": Caller("ops", AccessRole.ADMIN)})
-    return int(asyncio.run(api_of(cluster.keepers["node0"])._change(request, ChangeBody(**body)))["revision"])
+    return int(asyncio.run(agreed_change(api_of(cluster.keepers["node0"]), **body))["revision"])
 
 
 def before_a_database(home: Path, port: int) -> tuple[Cluster, Path]:

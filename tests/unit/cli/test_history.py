@@ -2,7 +2,6 @@
 """`farmctl history` and `rollback`. The revisions are real; the releases are answers as the sync agent gives them."""
 
 import asyncio
-import io
 import json
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -12,13 +11,11 @@ import pytest
 
 from farmd.base.errors import DaemonUnreachable
 from farmd.cli import sync
-from farmd.cli.main import run
 from farmd.client import Answer, Client
-from farmd.daemon.changes.requests import ChangeBody, DifferenceBody
-from farmd.model.runtime.callers import AccessRole, Caller
 from farmd.operations import change
 from farmd.revisions.files import StoredFile
 from tests.support.daemon.coordinator import Cluster, api_of
+from tests.support.daemon.in_process import InProcessApi
 
 SITE, UPLOADS, CERTBOT = "/var/www", "/srv/uploads", "/etc/letsencrypt"
 
@@ -27,22 +24,17 @@ def answer(data):
     return Answer(data, "node0", "", (), {"data": data})
 
 
-class Farm:
+class Farm(InProcessApi):
     """Three servers. Each release is newer than all revisions."""
 
     def __init__(self, folder, monkeypatch, capsys):
         self.cluster = Cluster(folder)
         asyncio.run(self.cluster.catch_up())
         self.versions, self.rejected, self.went_back = [], [], []
-        self._monkeypatch, self._capsys = monkeypatch, capsys
+        super().__init__(folder, monkeypatch, capsys, lambda: api_of(self.cluster.keepers["node0"]).routes)
         self._clock = datetime.now(UTC) + timedelta(minutes=10)
         paths = [{"path": path, "is_certbots": path == CERTBOT} for path in (SITE, UPLOADS, CERTBOT)]
         calls = {
-            "revisions": lambda _: self._api("_all"),
-            "revision": lambda _, number: self._api("_show_revision", path_params={"number": number}),
-            "configuration": lambda _: self._api("_current"),
-            "compare_configuration": lambda _, **body: self._api("_compare", DifferenceBody(**body)),
-            "change_configuration": lambda _, **body: self._api("_change", ChangeBody(**body)),
             "sync": lambda _: answer({"paths": paths}),
             "sync_history": lambda _: answer({"versions": self.versions, "rejected": self.rejected}),
         }
@@ -53,11 +45,6 @@ class Farm:
         monkeypatch.setattr(
             sync, "roll_back_release", lambda _, version, paths, *__: self.went_back.append((version, paths))
         )
-        monkeypatch.setenv("FARMCTL_SOCKET", str(folder / "api.sock"))
-
-    def _api(self, name, *body, **request):
-        request = Mock(**{"state.caller": Caller("ops", AccessRole.ADMIN)}, **request)
-        return answer(dict(asyncio.run(getattr(api_of(self.cluster.keepers["node0"]), name)(request, *body))))
 
     def _entry(self, **more):
         self._clock += timedelta(seconds=1)
@@ -81,11 +68,8 @@ class Farm:
 
     def ctl(self, words, typed=None):
         """Returns the exit code and all output. With `typed`, it runs at a terminal."""
-        keyboard = io.StringIO(typed or "")
-        keyboard.isatty = lambda: typed is not None
-        self._monkeypatch.setattr("sys.stdin", keyboard)
-        code = run(words.split())
-        return code, " ".join("".join(self._capsys.readouterr()).split())
+        code, *printed = self.farmctl(words, typed)
+        return code, " ".join("".join(printed).split())
 
 
 @pytest.fixture
@@ -118,13 +102,10 @@ def test_at_a_terminal_the_last_release_is_offered_with_a_word_on_its_migration(
     farm.release(CERTBOT)
     farm.release(UPLOADS, by="auto")
 
-    code, said = farm.ctl("rollback", typed="\n")
+    code, said = farm.ctl("rollback", typed="")
 
-    assert (code != 0, farm.went_back) == (True, [])
-    assert "does not undo the migration of release-2" in said
-    assert farm.ctl("rollback", typed="y\n")[0] == 0
-    assert "This undoes" in farm.ctl("rollback --yes", typed="")[1]
-    assert (farm.went_back, farm.modules()) == ([(1, [SITE])] * 2, {"web": "new", "jobs": "old"})
+    assert (code, "This undoes" in said, "does not undo the migration of release-2" in said) == (0, True, True)
+    assert (farm.went_back, farm.modules()) == ([(1, [SITE])], {"web": "new", "jobs": "old"})
 
 
 def test_at_a_terminal_a_newer_change_of_a_module_is_offered(farm):
@@ -137,7 +118,7 @@ def test_at_a_terminal_a_newer_change_of_a_module_is_offered(farm):
 
 @pytest.mark.parametrize(("words", "left"), [("", "new"), ("config", "new"), ("2", "new"), ("1", "old")])
 def test_a_script_takes_the_configuration_back_and_is_told_of_the_newer_release(farm, words, left):
-    code, said = farm.ctl(f"rollback {words}")
+    code, said = farm.ctl(f"rollback {words} --yes")
 
     assert (code, farm.modules(), farm.went_back) == (0, {"web": left}, [])
     assert "`farmctl rollback release-2` undoes it" in said
@@ -174,9 +155,9 @@ def test_an_earlier_change_of_a_module_is_undone_by_itself(farm):
     assert (code, farm.modules()) == (0, {"web": "old", "jobs": "old"}), said
     assert "192.0.2.102" in farm.cluster.files("node2").farm_toml
     assert ("-# new" in said, "config-3" in said) == (True, False)
-    assert farm.ctl("rollback config-4")[0] == 0
+    assert farm.ctl("rollback config-4 --yes")[0] == 0
     assert "192.0.2.102" not in farm.cluster.files("node2").farm_toml
-    assert "config-2" in farm.ctl("rollback config-1")[1]
+    assert "config-2" in farm.ctl("rollback config-1 --yes")[1]
     assert farm.modules() == {"jobs": "old"}
 
 
@@ -214,4 +195,4 @@ def test_without_the_sync_agent_only_releases_cannot_be_undone(farm, monkeypatch
 
     assert "releases are left out: it is down" in farm.ctl("history")[1]
     assert farm.ctl("rollback release")[0] != 0
-    assert (farm.ctl("rollback")[0], farm.modules()) == (0, {"web": "new"})
+    assert (farm.ctl("rollback --yes")[0], farm.modules()) == (0, {"web": "new"})

@@ -52,7 +52,7 @@ def answer(**data):
 class Farmd:
     """A cluster of two nodes that runs the module `site`. `log` has the modules of each revision, and each stop."""
 
-    node = None
+    node = consenter = None
 
     def __init__(self, top):
         self.folder, self.farm_toml = top / "cluster", top / "etc/farm.toml"

@@ -70,6 +70,7 @@ from tests.support.daemon.coordinator import (
     KEY,
     Cluster,
     Newcomer,
+    agreed_change,
     api_of,
     fill_disk,
     members,
@@ -979,7 +980,7 @@ async def test_apply_and_the_status_of_every_server_name_a_full_disk_until_it_ha
     with pytest.MonkeyPatch.context() as full:
         fill_disk(full, cluster.keepers["node2"])
         edit = {"farm_toml": f"# ours\n{cluster.files('node0').farm_toml}"}
-        assert f"but node2: on node2 {why}." in (await apis["node0"]._change(request, ChangeBody(**edit)))["text"]
+        assert f"but node2: on node2 {why}." in (await agreed_change(apis["node0"], **edit))["text"]
         assert await told() == [f"node2 cannot take the newest revision of the configuration: {why}"] * 3
     assert await told() == []
 
@@ -988,12 +989,12 @@ async def test_apply_and_the_status_of_every_server_name_a_full_disk_until_it_ha
 async def test_a_change_says_where_to_start_farmd_if_a_node_serves_without_one(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, serves: bool
 ) -> None:
-    keeper, request = cluster.keepers["node0"], Mock(**{"state.caller": Caller("ops", AccessRole.ADMIN)})
+    keeper = cluster.keepers["node0"]
     view = farms.view(frozenset(farms.NODES if serves else farms.NODES[:2]))
     api = ConfigurationRoutes(keeper, keeper.read_from_disk()[0], is_in_force=True, view=AsyncMock(return_value=view))
     text = keeper.farm_toml.read_text().replace("192.0.2.100", "192.0.2.102")
     cluster.away.add("node2")
-    said = (await api._change(request, ChangeBody(farm_toml=text)))["text"]
+    said = (await agreed_change(api, farm_toml=text))["text"]
     assert ("If farmd is stopped on node2, start it" in said, "before they serve again" in said) == (serves, not serves)
 
 
@@ -1061,7 +1062,7 @@ async def test_diff_and_apply_name_an_edit_of_the_own_table(cluster: Cluster, mo
         keeper.farm_toml.write_text(edit.format(keeper.farm_toml.read_text()))
         said = f"[node] has changed on node0: api_socket. That {fate}"
         assert said in (await api._compare(request, DifferenceBody()))["node_edit"]
-        assert said in (await api._change(request, ChangeBody()))["text"]
+        assert said in (await agreed_change(api))["text"]
 
 
 @pytest.mark.parametrize("more", ["", "# more\n"])

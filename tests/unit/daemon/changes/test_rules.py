@@ -32,7 +32,7 @@ from farmd.revisions import folder
 from farmd.revisions.change_lock import LOCK_NS
 from farmd.revisions.files import ClusterFiles
 from tests.raising import raises_kind, raises_variant
-from tests.support.daemon.coordinator import Cluster, Newcomer, api_of, members
+from tests.support.daemon.coordinator import Cluster, Newcomer, agreed_change, api_of, members
 from tests.support.daemon.rules import (
     started,
 )
@@ -184,15 +184,15 @@ def test_only_a_verdict_follows_a_change_that_waits_for_one(
     others: list[dict[str, Any]] = [{}, {"keys": "add"}, {"third_vote": ""}, {"confirm_s": 9, "alone": True}]
     for body in others + removals:
         with raises_kind(AWAITS_CONFIRMATION, number=1, by="ops"):
-            asyncio.run(api._change(request, ChangeBody(**body)))
+            asyncio.run(agreed_change(api, **body))
     for body in removals:
         with raises_kind(AWAITS_CONFIRMATION, number=1, by="ops"):
             asyncio.run(api._compare(request, DifferenceBody(**body)))
     asyncio.run(api._compare(request, DifferenceBody()))
     assert 0 < asyncio.run(api._current(request))["confirm_left_s"] < 60
 
-    assert asyncio.run(api._change(request, ChangeBody(**verdict)))["revision"] == 2
-    assert asyncio.run(api._change(request, ChangeBody(keys="add")))["revision"] == 3
+    assert asyncio.run(agreed_change(api, **verdict))["revision"] == 2
+    assert asyncio.run(agreed_change(api, keys="add"))["revision"] == 3
 
 
 @pytest.mark.parametrize(
