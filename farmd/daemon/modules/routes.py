@@ -159,9 +159,10 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
         """Return the size and origin of the data in the named directories on this node."""
         return await module_plan.measure_directories(_lines(body.directories), config.path)
 
-    async def examine_mirror(*, directories: str, with_: str, mirror_port: int) -> Mapping[str, Any]:
+    async def examine_mirror(request: Request, *, directories: str, with_: str, mirror_port: int) -> Mapping[str, Any]:
         """Return what a new mirror of `directories`, one a line, would do to the data on the other node."""
-        return await module_plan.examine_mirror(_lines(directories), with_, mirror_port, config, nodes)
+        services = request.query_params.getlist("service")
+        return await module_plan.examine_mirror(_lines(directories), with_, mirror_port, config, nodes, services)
 
     async def output(request: Request, module: str) -> OutputData:
         """Return the output of a module's scripts from `offset` on; by default its last 4 KiB."""
