@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from playwright.sync_api import Browser, Page, sync_playwright
+from playwright.sync_api import Browser, Page, expect, sync_playwright
 from playwright.sync_api import TimeoutError as PlaywrightTimeout
 
 from farmd.lab.farm import Farm
@@ -33,6 +33,16 @@ def browser(farm: Farm, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Br
     It ends with its file: as long as Playwright runs, no other test of this process can run an event loop.
     """
     yield from chromium_of(farm, tmp_path_factory.mktemp("browser"))
+
+
+@pytest.fixture(scope="module")
+def chromium() -> Iterator[Browser]:
+    """Chromium in this network, for a stage. It ends with its file, too."""
+    with sync_playwright() as playwright:
+        browser = playwright.chromium.launch(executable_path="/usr/bin/chromium", args=["--no-sandbox"])
+        expect.set_options(timeout=30_000)
+        yield browser
+        browser.close()
 
 
 def chromium_of(farm: Farm, folder: Path) -> Iterator[Browser]:

@@ -5,27 +5,16 @@ from __future__ import annotations
 
 import re
 import ssl
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from axe_playwright_python.sync_playwright import Axe
-from playwright.sync_api import Browser, Page, expect, sync_playwright
+from playwright.sync_api import Browser, Page, expect
 
 from farmd.joining import certificates
 from tests.unit.console.browsing import PASSWORD, Site
 from tests.unit.console.stage import RunningStage, Stage
 from tests.unit.fake_farmd import member
-
-
-@pytest.fixture(scope="module")
-def chromium() -> Iterator[Browser]:
-    """It ends with its file, as in `conftest`."""
-    with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path="/usr/bin/chromium", args=["--no-sandbox"])
-        expect.set_options(timeout=30_000)
-        yield browser
-        browser.close()
 
 
 def sign_in(page: Page, port: int, name: str) -> None:

@@ -44,7 +44,7 @@ _PACKAGE = (
     "lab/previous_release lab/service_file servers/ansible servers/distribution_upgrade servers/install_* "
     "servers/package servers/previous servers/repositories servers/second_python servers/updates"
 )
-_CONSOLE = "browser/* lab/nodes servers/console"
+_CONSOLE = "browser/* lab/nodes servers/console*"
 _DIAGNOSIS = "metrics/* released/* lab/doctor lab/stories servers/monitoring servers/recover"
 
 SUBJECTS = {
