@@ -13,7 +13,8 @@ import ssl
 import sys
 import tempfile
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import AbstractAsyncContextManager, contextmanager
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, cast
@@ -392,6 +393,14 @@ class RunningStage:
         self._servers[port] = server, listener
         asyncio.run_coroutine_threadsafe(server.start(), self._loop).result(60)
         return port
+
+    @contextmanager
+    def entered(self, manager: AbstractAsyncContextManager[Any]) -> Iterator[Any]:
+        """Keep an asynchronous context open in the stage's loop."""
+        try:
+            yield asyncio.run_coroutine_threadsafe(manager.__aenter__(), self._loop).result(60)
+        finally:
+            asyncio.run_coroutine_threadsafe(manager.__aexit__(None, None, None), self._loop).result(60)
 
     def close(self, port: int) -> None:
         """It is gone."""
