@@ -206,7 +206,8 @@ class _Api:
                     method=request.method, path=request.url.path, caller=caller.name, remedy=remedy
                 )
             request.state.caller = caller
-            if canonical_verb := _VERB_ALIASES.get(path.path, {}).get(request.path_params.get("verb", "")):
+            verbs = _VERB_ALIASES.get(path.path.replace("/v1/plans/", "/v1/", 1), {})
+            if canonical_verb := verbs.get(request.path_params.get("verb", "")):
                 request.path_params["verb"] = canonical_verb
             if path.method == "GET" or not path.is_command:
                 data = await path.call(request)
