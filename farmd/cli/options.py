@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import inspect
-import platform
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -42,15 +41,6 @@ TimeoutOption = Annotated[
     float | None,
     typer.Option("--timeout", metavar="SECONDS", min=0.1, help="Wait this long for an answer  [default: 5]"),
 ]
-AcceptOption = Annotated[
-    str,
-    typer.Option(
-        "--accept",
-        help="first: begin with this node's files; stale: lose what only the other replica has; inconsistent: use "
-        "a replica whose resync did not finish",
-    ),
-]
-EmptyOption = Annotated[bool, typer.Option("--force", help="Let an empty replica replace the peer's files")]
 WithinOption = Annotated[
     int, typer.Option("--within", metavar="SECONDS", min=0, help="Node by node: how long a node's requests get to end")
 ]
@@ -135,25 +125,6 @@ def add_verb(app: typer.Typer, function: Callable[..., None], **listing: Any) ->
     run.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
     run.__doc__ = function.__doc__
     app.command(cls=VerbCommand, **settings)(run)
-
-
-def confirm_accept_first(session: Session, accept: str, what: str, *, yes: bool) -> None:
-    """Ask the user to confirm `--accept first` for the module or mirror `what`, and raise typer.Abort on no.
-
-    On the wrong node that option replaces the only data by an empty replica. Nothing is asked for another value of
-    `accept`, with `yes`, or without a terminal.
-    """
-    if accept == "first" and not yes and sys.stdin.isatty():
-        node = session.node or platform.node()
-        require_consent(f"{node}'s files of {what} replace the other node's. Go on?")
-
-
-def promotion_body(accept: str, *, force: bool) -> dict[str, Any]:
-    """Return the body of the API request that promotes a node to primary.
-
-    `accept` is the loss that the user accepts, such as `stale`. `force` lets an empty replica replace the peer's files.
-    """
-    return {"accept": accept, "force": True} if force else {"accept": accept}
 
 
 def require_consent(question: str, *, default: bool = False) -> None:

@@ -5,16 +5,16 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import replace
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
 from farmd.base.errors import NotFound, Refused
 from farmd.cli.mirror import commands as mirrors
 from farmd.cli.module import commands as modules
-from farmd.cli.options import AcceptOption, EmptyOption, YesOption
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.usage import FORCE_NEEDS_STANDALONE, PROMOTION_IS_LOCAL
+from farmd.model.mirror.arbiter import SECOND_PRIMARY
 from farmd.operations.switchover import primary_of
 
 NameArgument = Annotated[str, typer.Argument(metavar="NAME", help="A module, or a standalone mirror")]
@@ -49,23 +49,34 @@ def switchover(
 def promote(
     session: Session,
     name: NameArgument,
-    accept: AcceptOption = "",
+    accept: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--accept",
+            metavar="CODE",
+            help="first: begin with this node's files; stale: lose what only the other replica has; inconsistent: use "
+            "a replica whose resync did not finish; second-primary: you have made sure that the other node is off",
+        ),
+    ] = None,
     wait: float = 60,
-    yes: YesOption = False,
-    force: EmptyOption = False,
+    force: Annotated[bool, typer.Option("--force", help="Let an empty replica replace the peer's files")] = False,
 ) -> None:
     """Make this node the primary, when there is none.
 
     farmd does that by itself when it is safe. If this replica lacks writes, the command is refused and says what would
-    be lost. Without a tiebreaker farmd may not know it: first make sure that the other node is switched off.
+    be lost. Without a tiebreaker it is also refused while the other node is silent, because that may be primary.
 
     For a new module or mirror, run it with `--accept first` on the node that has the data. The other node's files are
     replaced.
     """
+    body: dict[str, Any] = {"force": True} if force else {}
+    # The loss is a part of the order, too. A node of release 7227c079 takes only one, and knows no other code.
+    if losses := [code for code in accept or () if code != SECOND_PRIMARY]:
+        body["accept"] = losses if losses[1:] else losses[0]
     if not _is_standalone_mirror(session, name):
-        modules.prim(session, name, accept, wait, yes=yes, force=force)
+        modules.prim(session, name, body, wait)
     elif session.node is None:
-        mirrors.promote(session, name, accept or "nothing", yes=yes, force=force)
+        mirrors.promote(session, name, body)
     else:
         raise PROMOTION_IS_LOCAL.error(node=session.node)
 

@@ -5,10 +5,8 @@ from __future__ import annotations
 
 from farmd.model.answers import FarmStatus
 from farmd.model.cluster.nodes import SILENT
+from farmd.model.mirror.arbiter import SECOND_PRIMARY as SECOND_PRIMARY
 from farmd.model.plans import Needs, Risk
-
-SECOND_PRIMARY = "second-primary"
-"""The code of the risk that two nodes write to their replicas of one mirror."""
 
 
 def risks_of_serving_alone(status: FarmStatus, me: str) -> tuple[Risk, ...]:

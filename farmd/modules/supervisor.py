@@ -260,6 +260,7 @@ class ModuleSupervisor:
         failure while the checks are paused.
         """
         machine, name = self.machine, self.config.name
+        self.refuse_command(verb, cause)
         if verb == "forcestop" and not cause:
             self._abandoning = asyncio.create_task(self._application.kill_application(), name=f"end of {name}")
             self._standby.kill()
@@ -268,11 +269,7 @@ class ModuleSupervisor:
             self._early_commands.append((verb, cause))
             self._has_command.set()
             return
-        if verb in ("restart", "stopstart") and machine.state not in RUNNING and not machine.wanted:
-            raise STOPPED_MODULE_NOT_RESTARTED.error(module=name)
         if cause and verb != "start":
-            if self.is_paused:
-                raise CHECKS_DO_NOT_ACT.error(module=name)
             cause = self.scripts.complaint or cause
             action = {"stop": ModuleAction.STOP, "forcestop": ModuleAction.STOP}.get(verb) or ModuleAction(verb)
             self._execute(machine.fail(action, cause, time.monotonic()))
@@ -284,6 +281,15 @@ class ModuleSupervisor:
                 self._work = asyncio.create_task(self._standby.end(ModuleState.STOP, "stop"), name=f"end of {name}")
         else:
             self._execute(machine.command(ModuleAction(verb)))
+
+    def refuse_command(self, verb: str, cause: str) -> None:
+        """Raise the refusal that `command` would raise."""
+        if not self.has_begun:
+            return
+        if verb in ("restart", "stopstart") and self.machine.state not in RUNNING and not self.machine.wanted:
+            raise STOPPED_MODULE_NOT_RESTARTED.error(module=self.config.name)
+        if cause and verb != "start" and self.is_paused:
+            raise CHECKS_DO_NOT_ACT.error(module=self.config.name)
 
     def pause(self, paused: bool) -> None:
         """Pause or resume the checks. Paused checks still decide where clients go, but stop no running application."""

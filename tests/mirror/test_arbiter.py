@@ -207,7 +207,7 @@ def test_settings_that_can_lose_writes_are_shown_and_need_a_word(number: int, ke
         _both_say(nodes, f"the same `{key}`")
         one.kill()
         assert "--accept stale" in two.refused("promote")
-        two.ctl("promote", "--accept", "stale")
+        two.ctl("promote", "--accept", "stale", "--accept", "second-primary")
 
 
 def _ask_from_now(node: MirrorNode, arbiter: str) -> None:
@@ -262,10 +262,10 @@ def test_after_both_replicas_were_given_up_the_refusal_says_that_the_files_stay(
         assert "is primary already: in sync" in one.ctl("promote")["text"]
         one.ctl("demote")
         for node in (two, one):
-            node.ctl("resync", "--give-up")
+            node.ctl("resync", "--give-up", "--accept", "newer-replica")
         one.wait("beside a blank peer", lambda status: status["peer"].get("generation") == "0")
         assert one.status()["why"].endswith("--accept stale")
-        assert "To keep all of this node's files" in one.refused("promote", "--accept", "first")
+        assert "To keep all of this node's files" in one.refused("promote", "--accept", "first", "--yes")
         one.ctl("promote", "--accept", "stale")
         assert (one.data / "file").read_text() == "kept"
 

@@ -146,7 +146,7 @@ def test_a_target_does_not_blame_its_own_disk_for_an_error_of_the_primary() -> N
         one, two = nodes.nodes
         for number in range(16):
             write(one.wal / f"table{number}", os.urandom(1 << 20))
-        one.ctl("promote", "--accept", "first")
+        one.ctl("promote", "--accept", "first", "--yes")
         until("it has begun", lambda: any(two.wal.iterdir()))
         run("xfs_io", "-x", "-c", "shutdown", one.second)
         one.wait("halted", lambda status: status["resync_halted"])

@@ -351,7 +351,7 @@ def test_nodes_whose_directories_have_other_names_do_not_replicate() -> None:
         file = two.state / "m/mirror.toml"
         file.write_text(file.read_text().replace('name = "wal"', 'name = "log"'))
         two.ctl("start")
-        one.ctl("promote", "--accept", "first", "--force")
+        one.ctl("promote", "--accept", "first", "--yes", "--force")
         status = one.wait("refused", lambda status: "not created alike" in status["trouble"])
         assert "the peer has the directories data, wal" in status["trouble"]
         assert (two.backing / "log/own").exists()
@@ -367,7 +367,7 @@ def test_nodes_whose_images_are_in_different_directories_say_in_which() -> None:
         exchanged = {'name = "wal"': 'name = "data"', 'name = "data"': 'name = "wal"'}
         file.write_text("\n".join(exchanged.get(line, line) for line in file.read_text().splitlines()))
         two.ctl("start")
-        one.ctl("promote", "--accept", "first")
+        one.ctl("promote", "--accept", "first", "--yes")
         status = one.wait("refused", lambda status: "not created alike" in status["trouble"])
         assert "this node has an image in wal, its first directory, the peer has an image in data" in status["trouble"]
 

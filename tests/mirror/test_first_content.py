@@ -32,9 +32,9 @@ def test_an_empty_node_is_refused_while_its_peer_has_files_or_is_away() -> None:
         for word in ("first", "stale"):
             assert f"{two.address}) has files" in one.refused("promote", "--accept", word).replace(":7800", "")
         two.ctl("stop")
-        assert "may have files" in one.refused("promote", "--accept", "first")
+        assert "may have files" in one.refused("promote", "--accept", "first", "--yes")
         two.ctl("start")
-        two.ctl("promote", "--accept", "first")
+        two.ctl("promote", "--accept", "first", "--yes")
         one.wait_in_sync()
         assert (one.data / "base/table").read_text() == "rows"
 
@@ -43,7 +43,7 @@ def test_an_empty_node_is_refused_while_its_peer_has_files_or_is_away() -> None:
 def test_with_force_a_mirror_begins_empty() -> None:
     with TwoNodes("fcf") as nodes:
         (nodes.two.data / "old").touch()
-        nodes.one.ctl("promote", "--accept", "first", "--force")
+        nodes.one.ctl("promote", "--accept", "first", "--yes", "--force")
         equal(nodes, nodes.one)
         assert list(nodes.two.data.iterdir()) == []
 

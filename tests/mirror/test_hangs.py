@@ -303,7 +303,7 @@ def test_a_slow_last_pass_gets_more_time_up_to_a_limit_and_programs_write_betwee
     delay.write_text("600")
     with mutated(tmp_path, SLOW_LAST_PASS.format(delay=str(delay))), TwoNodes("hlp", freeze_s=0.5) as nodes:
         one = nodes.one
-        one.ctl("promote", "--accept", "first")
+        one.ctl("promote", "--accept", "first", "--yes")
 
         def limits() -> list[str]:
             return re.findall(r"its last pass took longer than (\S+) s", one.log(1 << 20))

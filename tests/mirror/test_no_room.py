@@ -153,7 +153,7 @@ def test_with_full_folders_the_operators_primary_goes_on_alone_and_its_peer_is_p
             equal(nodes, one)
             _fill(two.state)
             one.kill()
-            two.ctl("promote")
+            two.ctl("promote", "--accept", "second-primary")
             assert (two.data / "alone").read_bytes() == b"committed"
     finally:
         for node in nodes.nodes:

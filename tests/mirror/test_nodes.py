@@ -28,7 +28,7 @@ def test_a_first_primary_says_that_its_peer_lacks_everything() -> None:
         one, two = nodes.nodes
         two.ctl("stop")
         (one.data / "before").write_bytes(os.urandom(MB))
-        one.ctl("promote", "--accept", "first")
+        one.ctl("promote", "--accept", "first", "--yes")
         assert one.status()["dirty"]["more"]
         two.ctl("start")
         one.wait_in_sync()
@@ -167,9 +167,11 @@ def test_giving_up_the_newer_replica_warns_and_names_the_way_back(arbiter: str |
         one.ctl("demote")
         two.ctl("start")
         one.wait("the newer replica", lambda status: status["newer"] == "this")
-        assert "NEWER" in one.ctl("resync", "--give-up")["text"]
+        assert "--accept newer-replica" in one.refused("resync", "--give-up", "--yes")
+        give_up = ("resync", "--give-up", "--accept", "newer-replica")
+        assert "NEWER" in one.ctl(*give_up)["text"]
         two.wait("the only replica", lambda status: status["newer"] == "this")
-        assert "both replicas are now new or given up" in two.ctl("resync", "--give-up")["text"]
+        assert "both replicas are now new or given up" in two.ctl(*give_up)["text"]
         one.ctl("promote", "--accept", "stale")
         one.wait_in_sync()
         assert (one.data / "newer").read_text() == "acknowledged alone"
@@ -216,7 +218,7 @@ def test_a_half_synced_replica_is_refused() -> None:
         for number in range(4):
             (one.data / f"big{number}").write_bytes(os.urandom(8 * MB))
         one.ctl("resync", "--limit", "1")
-        one.ctl("promote", "--accept", "first")
+        one.ctl("promote", "--accept", "first", "--yes")
         until("the first copy has begun", lambda: any(two.data.iterdir()))
         two.kill()
         one.kill()

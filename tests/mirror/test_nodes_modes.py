@@ -80,7 +80,7 @@ def test_nodes_that_exclude_different_things_do_not_replicate() -> None:
         file = two.state / "m/mirror.toml"
         file.write_text(file.read_text().replace("*.tmp", "*.log"))
         two.ctl("start")
-        one.ctl("promote", "--accept", "first", "--force")
+        one.ctl("promote", "--accept", "first", "--yes", "--force")
         status = one.wait("refused", lambda status: "not created alike" in status["trouble"])
         assert "*.log" in status["trouble"]
         assert (two.data / "own.log").exists()
@@ -397,7 +397,7 @@ def test_nodes_with_exclusions_fail_back_from_the_log_and_compare_all_when_these
             (node.data / "cache").mkdir()
             (node.data / "cache/own").write_text(f"of node {node.number}")
             (node.data / "own.tmp").write_text(f"of node {node.number}")
-        one.ctl("promote", "--accept", "first")
+        one.ctl("promote", "--accept", "first", "--yes")
         one.wait_in_sync()
         two.wait_in_sync()
         two.kill()

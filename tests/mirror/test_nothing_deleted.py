@@ -72,7 +72,7 @@ def test_without_room_the_first_replica_waits_for_a_person() -> None:
         one, two = nodes.nodes
         write(one.data / "table", b"of node 1")
         write(two.data / "large", rows := os.urandom(40 << 20))
-        one.ctl("promote", "--accept", "first")
+        one.ctl("promote", "--accept", "first", "--yes")
         for node in nodes.nodes:
             node.wait("asking", lambda status: "resync m --give-up" in status["trouble"])
         two.ctl("stop")

@@ -254,7 +254,7 @@ def test_a_folder_that_took_the_directorys_place_after_create_is_refused_with_a_
         create += ["--arbiter", one.status()["arbiter"]]
         two.ctl("stop")
         two.ctl("remove")
-        one.ctl("promote", "--accept", "first", "--force")
+        one.ctl("promote", "--accept", "first", "--yes", "--force")
         place.mkdir()
         private.mkdir(mode=0o700)
         (private / "shadow").write_text("secret")

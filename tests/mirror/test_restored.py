@@ -169,7 +169,7 @@ def test_a_peer_without_marks_is_not_taken_for_restored_and_takes_over_from_a_re
             made = node.do("create", "--directory", node.data, *places, f"--arbiter=file:{folder}/register", *identity)
             identity = ("--id", made["mirror"])
             node.do("start")
-        new.do("promote", "--accept", "first")
+        new.do("promote", "--accept", "first", "--yes")
         new.wait(in_sync)
         write(new.data / "table", ROWS)
         mirror = bytes.fromhex(made["mirror"])

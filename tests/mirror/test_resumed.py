@@ -27,7 +27,7 @@ def test_an_interrupted_comparison_does_not_read_the_finished_folders_again() ->
         for number in range(FOLDERS):
             (one.data / str(number)).mkdir()
             (one.data / f"{number}/table").write_bytes(os.urandom(FILE_BYTES))
-        one.ctl("promote", "--accept", "first")
+        one.ctl("promote", "--accept", "first", "--yes")
 
         def arrived_bytes() -> int:
             return sum(path.stat().st_blocks * 512 for path in two.data.glob("*/table"))

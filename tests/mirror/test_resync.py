@@ -88,7 +88,7 @@ def test_a_resync_that_was_cut_goes_on_where_it_was() -> None:
             (folder / "file").write_bytes(os.urandom(MB))
             whole += MB
         one.ctl("resync", "--limit", "6")
-        one.ctl("promote", "--accept", "first")
+        one.ctl("promote", "--accept", "first", "--yes")
 
         def third_sent(status: dict[str, object]) -> bool:
             work = status["resync"]

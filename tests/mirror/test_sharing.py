@@ -399,6 +399,6 @@ def test_a_half_synced_replica_that_was_given_up_still_gets_its_snapshot_back() 
         two = nodes.two
         files = cut_a_resync(nodes)
         two.ctl("resync", "--give-up")
-        assert "--accept stale" in two.refused("promote", "--accept", "first")
+        assert "--accept stale" in two.refused("promote", "--accept", "first", "--yes")
         two.ctl("promote", "--accept", "stale")
         assert {path.name: path.read_bytes() for path in two.data.iterdir()} == files

@@ -114,7 +114,7 @@ def test_a_forced_swap_does_not_wait_for_somebodys_shell(tmp_path: Path) -> None
 @rotates
 def test_a_stop_answers_a_promotion_that_waits_for_the_arbiter() -> None:
     with TwoNodes("msp", arbiter="witness:10.93.0.1:7900") as nodes, ThreadPoolExecutor() as people:
-        first = people.submit(nodes.one.refused, "promote", "--accept", "first")
+        first = people.submit(nodes.one.refused, "promote", "--accept", "first", "--yes")
         nodes.one.wait("asking the arbiter", lambda status: status["role"] == "claiming")
         nodes.one.ctl("stop")
         assert "was stopped" in first.result()
@@ -235,7 +235,7 @@ def test_behind_a_split_brain_that_was_mended_either_node_may_lead(arbiter: str 
         one.wait("alone", lambda status: status["gate"] == "alone")
         two.wait("alone", lambda status: not status["peer"]["connected"])
         (one.data / "right").write_text("kept")
-        two.ctl("promote", "--accept", "stale")  # an operator's mistake
+        two.ctl("promote", "--accept", "stale", "--accept", "second-primary")  # an operator's mistake
         (two.data / "wrong").write_text("given up")
         if arbiter is None:  # A shared register tells the old primary, even behind the cut cable.
             one.wait("not primary", lambda status: status["role"] == "waiting")

@@ -77,7 +77,7 @@ def test_a_primary_whose_disk_hangs_hands_over_after_thirty_seconds() -> None:
 def test_the_status_tells_of_a_freeze(tmp_path: Path) -> None:
     (delay := tmp_path / "delay").write_text("3")
     with mutated(tmp_path, SLOW_LAST_PASS.format(delay=str(delay))), TwoNodes("tfr") as nodes:
-        nodes.one.ctl("promote", "--accept", "first")
+        nodes.one.ctl("promote", "--accept", "first", "--yes")
         held = nodes.one.wait("frozen", lambda status: status["held_s_ago"] is not None)
         assert (held["held_s_ago"] < 1, held["in_sync"]) == (True, False)
         nodes.one.wait("thawed", lambda status: status["in_sync"] and status["held_s_ago"] > 1)

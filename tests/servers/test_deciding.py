@@ -197,8 +197,13 @@ def test_without_a_tiebreaker_the_secondary_says_what_a_person_must_decide(
         step = "make sure that it is switched off, then run `farmctl recover`"
         wait_said(lab, other(node), why, "written alone is lost", step)
         stays_out(lab, other(node))
+        for options in ((), ("--yes",), ("--accept", "stale")):
+            refused = lab.server(other(node)).run(["farmctl", "--json", "node", "promote", "db", *options])
+            assert refused.returncode == ExitCode.REFUSED
+            assert harm is without_cable or json.loads(refused.stderr)["data"]["accept"] == "second-primary"
+        assert state(lab, other(node)) not in SERVES
         if harm is without_power:
-            must(lab, other(node), "farmctl", "node", "promote", "db")
+            must(lab, other(node), "farmctl", "node", "promote", "db", "--accept", "second-primary")
             go_on(lab, told)
 
 

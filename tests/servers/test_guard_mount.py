@@ -63,7 +63,7 @@ def test_a_database_that_starts_at_boot_finds_the_guard_mount(make_servers: Make
     wait_for(lab, "node2", "test", "-e", "/var/lib/farmd/mirrors/db/copy/PG_VERSION")
     assert must(lab, "node2", "sh", "-ec", LISTING) == before
 
-    must(lab, "node2", "farmctl", "node", "promote", "db")
+    must(lab, "node2", "farmctl", "node", "promote", "db", "--accept", "second-primary")
     must(lab, "node2", "systemctl", "start", UNIT)
     assert psql(lab, "node2", "SELECT count(DISTINCT n) FROM t") == "3000\n"
 

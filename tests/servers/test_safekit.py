@@ -166,7 +166,8 @@ def protect(lab: Lab, package: str, *macros: str) -> None:
     name = Path(package).stem
     for node in PAIR:
         wait_listed(lab, node, name, "WAIT")
-    order = ["farmctl", "node", "promote", name, "--accept", "first"]  # Refused while the mirror is being started.
+    # Refused while the mirror is being started.
+    order = ["farmctl", "node", "promote", name, "--accept", "first", "--yes"]
     Farm(lab).wait(f"{name} begins", lambda: lab.server("node1").run(order).returncode == 0, seconds=60)
     wait_listed(lab, "node1", name, "PRIM  ")
     wait_listed(lab, "node2", name, "SECOND  Ready")

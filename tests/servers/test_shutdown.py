@@ -53,5 +53,5 @@ def test_a_mirror_ends_after_other_services_and_before_the_network(make_servers:
     wait_for_event(lab, "node2", r"the peer (10.77.0.11) has stopped being primary: nobody serves")
     wait_for_event(lab, "node1", f"{FILES} is in use by sleep (pid")
     wait_for_event(lab, "node1", "db: .* in the planned way")
-    must(lab, "node2", "farmctl", "node", "promote", "db")
+    must(lab, "node2", "farmctl", "node", "promote", "db", "--accept", "second-primary")
     assert must(lab, "node2", "cat", *(f"{FILES}/{name}" for name in ("quick", "slow", "next"))) == "saved\n" * 3

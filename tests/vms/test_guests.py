@@ -152,7 +152,8 @@ def test_selinux_allows_a_mirror_to_be_made(lab: GuestLab) -> None:
     run(lab, "node1", f"mkdir -p {DATA} notes/bin; cat >notes/module.toml", typed=MODULE)
     run(lab, "node1", "cat >notes/bin/start_prim; chmod +x notes/bin/start_prim", typed=START)
 
-    run(lab, "node1", f"{FARMCTL} module add ./notes; {FARMCTL} node promote notes --accept first --wait {PATIENCE_S}")
+    promote = f"{FARMCTL} node promote notes --accept first --yes --wait {PATIENCE_S}"
+    run(lab, "node1", f"{FARMCTL} module add ./notes; {promote}")
 
     wait_ready(lab, "node1", "PRIM")
     wait_ready(lab, "node2", "SECOND")

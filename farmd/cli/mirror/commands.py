@@ -26,7 +26,6 @@ from farmd.cli.mirror.render import (
     step_after_verify,
     warnings_of,
 )
-from farmd.cli.options import confirm_accept_first, promotion_body
 from farmd.cli.output import warn
 from farmd.cli.session import Session, verb
 from farmd.config.mirror.reader import MirrorConfig, as_text, check, load, mirror_names, parse_size
@@ -48,6 +47,7 @@ from farmd.findings.catalogue.operations import (
     RESYNC_WITHOUT_PRIMARY,
 )
 from farmd.host.progress import LONGEST_S
+from farmd.model.plans import ChangePlan, PlanStep
 from farmd.operations.progress import run, wait, wait_until
 
 _MIRRORS = DEFAULT_STATE_DIR / "mirrors"
@@ -183,7 +183,10 @@ def cover(
     """
     from farmd.mirror.datapath.directories import flag_unguarded_replicas, guard_all
 
-    for name in mirror_names(state):
+    names = mirror_names(state)
+    steps = tuple(PlanStep("cover", f"The directories of {name} get their guard mounts") for name in names)
+    session.agree(lambda: ChangePlan("Hide the mirrored directories", steps))
+    for name in names:
         with suppress(FarmError):  # `guard_all` reports it.
             load(state / name)  # This migrates the settings of release a8d736c1, if farmd has not yet.
     flag_unguarded_replicas(state.resolve(), at_boot=at_boot)
@@ -231,10 +234,9 @@ def require_ready(mirrors: list[dict[str, Any]]) -> None:
             raise kind.error(mirrors=affected)
 
 
-def promote(session: Session, name: str, accept: str, *, yes: bool, force: bool) -> None:
+def promote(session: Session, name: str, body: dict[str, Any]) -> None:
     """Make this node primary, so that programs can use its directory."""
-    confirm_accept_first(session, accept, f"mirror {name}", yes=yes)
-    _send_mirror_command(session, name, "promote", promotion_body(accept, force=force))
+    _send_mirror_command(session, name, "promote", body)
     warn(warnings_of(session.patient(_COMMAND_S).client().mirror(name).data))
     _warn_of_dead_mounts()
 

@@ -17,8 +17,6 @@ from farmd.cli.options import (
     LastNodeOption,
     ModuleArgument,
     WithinOption,
-    confirm_accept_first,
-    promotion_body,
 )
 from farmd.cli.output import print_note
 from farmd.cli.session import ALL, Session, verb
@@ -208,12 +206,9 @@ def _peer_client(session: Session, data: ModuleData) -> Client | None:
     return peer_client
 
 
-def prim(session: Session, module: str, accept: str, wait: float, *, yes: bool, force: bool) -> None:
+def prim(session: Session, module: str, body: dict[str, Any], wait: float) -> None:
     """Make this node the primary of a module."""
-    confirm_accept_first(session, accept, f"module {module}", yes=yes)
-    _send_module_command(
-        session, module, "prim", "Ready", wait, promotion_body(accept, force=force) if accept else None
-    )
+    _send_module_command(session, module, "prim", "Ready", wait, body)
 
 
 @verb(any_node=True)

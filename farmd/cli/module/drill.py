@@ -10,7 +10,6 @@ from typing import Annotated
 
 import typer
 
-from farmd.cli.options import YesOption, require_consent
 from farmd.cli.output import print_note
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.operations import DRILL_ENDED_BADLY
@@ -27,7 +26,6 @@ _WAIT_S = 30.0
 def drill(
     session: Session,
     module: Annotated[str, typer.Argument(metavar="MODULE", help="A module of mode mirror")],
-    yes: YesOption = False,
     standby: Annotated[
         bool, typer.Option("--standby", help="Move nothing: the other node tries the application on a clone")
     ] = False,
@@ -43,8 +41,6 @@ def drill(
     trial = "auto" does this by itself.
     """
     client = session.client()
-    if not yes and not standby:
-        require_consent(f"{module} goes to its other node and back. Now?")
     latest_events = client.events(-1, 1).data["events"]
     last = latest_events[-1]["id"] if latest_events else 0
     client.drill(module, standby=standby)

@@ -10,6 +10,7 @@ import asyncio
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple, Protocol
 from urllib.parse import quote
@@ -24,7 +25,9 @@ from farmd.base.tasks import Tasks
 from farmd.client import module_path
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import ModuleCheck, ModuleConfig
+from farmd.daemon.modules.command_plans import drill_plan, standby_drill_plan
 from farmd.daemon.modules.trial import FAILED, PASSED
+from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
@@ -88,7 +91,7 @@ class Drills(Controller):
         super().__init__(emit)
         self._file = StateFile[dict[str, DrillData]](file, {})
         self._last = self._file.read()
-        self.routes = (ApiRoute("/v1/drills/{module}", "Operation", self._begin, "POST", AccessRole.CONTROL),)
+        self.routes = (ChangeRoute("/v1/drills/{module}", "Operation", self._prepare, least=AccessRole.CONTROL),)
         self._nodes = nodes
         self._asked: _Drill | None = None
         """The drill that runs, or is about to."""
@@ -110,7 +113,7 @@ class Drills(Controller):
             self._asked = None
         return StepResult()
 
-    async def _begin(self, request: Request, module: str, *, standby: bool = False) -> Operation:
+    async def _prepare(self, request: Request, module: str, *, standby: bool = False) -> Prepared:
         """Start a failover drill of a mirror module.
 
         With `standby`, only start the application on a clone of the standby's replica.
@@ -120,12 +123,17 @@ class Drills(Controller):
         if standby:
             await self._refuse_known_errors(module, standby_node)
         by = Caller(f"a drill by {request.state.caller.name}", AccessRole.CONTROL)  # Events and stories name it.
+        plan = standby_drill_plan(module, standby_node) if standby else drill_plan(module, primary, standby_node)
+        return Prepared(plan, partial(self._begin, _Drill(module, primary, standby_node, standby, by)))
+
+    async def _begin(self, drill: _Drill) -> Operation:
+        module, primary, standby, only_standby, _ = drill
         self._refuse_if_running(module)  # Another request may have come while the nodes were asked.
-        self._asked = _Drill(module, primary, standby_node, standby, by)
+        self._asked = drill
         self.wake()
-        if standby:
-            return Operation(accepted=True, text=f"{module} starts on a clone of the replica of {standby_node}")
-        return Operation(accepted=True, text=f"{module} goes from {primary} to {standby_node} and back")
+        if only_standby:
+            return Operation(accepted=True, text=f"{module} starts on a clone of the replica of {standby}")
+        return Operation(accepted=True, text=f"{module} goes from {primary} to {standby} and back")
 
     def _refuse_if_running(self, module: str) -> None:
         """Refuse a drill of `module` if another drill is running already."""

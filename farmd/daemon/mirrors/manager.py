@@ -15,7 +15,7 @@ import sys
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -27,7 +27,7 @@ from farmd.base.errors import DaemonUnreachable, FarmError, writing
 from farmd.base.files.durable import sync_folder
 from farmd.base.net.rpc_format import Message
 from farmd.channel.keys import check_keys
-from farmd.compat.mirror_agent import FirstAgent
+from farmd.compat.mirror_agent import FirstAgent, check_by_status
 from farmd.config.mirror import reader
 from farmd.config.mirror.reader import (
     FILE,
@@ -41,6 +41,8 @@ from farmd.config.mirror.reader import (
     parse,
     save,
 )
+from farmd.daemon.mirrors import plans
+from farmd.daemon.mirrors.promotion import named_loss, weigh_promotion
 from farmd.daemon.mirrors.status import (
     ServerNames,
     awaits_peer,
@@ -53,12 +55,13 @@ from farmd.daemon.mirrors.status import (
     with_stopped_module,
 )
 from farmd.daemon.mirrors.symlinks import OutsideData, with_real_paths
+from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.daemon.runtime.events import dated
 from farmd.daemon.runtime.process import MISSED, KeptProcess, ProcessEvent
-from farmd.daemon.runtime.routes import ApiRoute, read_body
+from farmd.daemon.runtime.routes import ApiRoute, body_from
 from farmd.daemon.runtime.store_check import try_arbiter
-from farmd.findings.catalogue.agent import PEER_LOST
+from farmd.findings.catalogue.agent import PEER_LOST, UNKNOWN_CALL
 from farmd.findings.catalogue.module_commands import (
     MIRROR_HAS_MODULE,
     MIRROR_NOT_READY,
@@ -72,6 +75,7 @@ from farmd.host import systemd
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.mirror.connection.agent_calls import (
     NO_OPTIONS,
+    CheckVerb,
     GetAgentStatus,
     IsReplaced,
     RunVerb,
@@ -83,6 +87,8 @@ from farmd.mirror.datapath.in_use import why_slow
 from farmd.mirror.datapath.removal import KEEPS_IMAGE, delete
 from farmd.mirror.datapath.replica_state import check_removal
 from farmd.model.mirror.agent_status import AgentStatus
+from farmd.model.mirror.arbiter import SECOND_PRIMARY
+from farmd.model.plans import Consent
 from farmd.model.runtime.callers import AccessRole
 from farmd.model.runtime.events import MirrorEventType
 from farmd.stories.book import UNWATCHED
@@ -107,12 +113,21 @@ _NODE = re.compile(r"\bnode ([12])\b")
 
 
 _OPTIONS: dict[str, tuple[str, ...]] = {
-    **dict.fromkeys(("demote", "swap", "stop", "remove"), ("force",)),
-    "promote": ("accept", "force"),
+    **dict.fromkeys(("promote", "demote", "swap", "stop", "remove"), ("force",)),
     "resync": ("give_up", "rate_bytes_s"),
     "verify": ("repair",),
 }
 """The `VerbOptions` that a caller of the API may give each command. The others are farmd's own."""
+
+
+@dataclass(frozen=True, slots=True)
+class MirrorCommandBody:
+    """The options of a command to a mirror. Each command takes only some of them."""
+
+    force: bool | None = None
+    give_up: bool | None = None
+    rate_bytes_s: int | None = None
+    repair: bool | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,10 +170,10 @@ class Mirrors(Controller):
         super().__init__(emit)
         self.routes = (
             ApiRoute("/v1/mirrors", "MirrorList", self._list),
-            ApiRoute("/v1/mirrors", "Mirror", self._create, "POST"),
+            ChangeRoute("/v1/mirrors", "Mirror", self._prepare_creation),
             ApiRoute("/v1/mirrors/{name}", "MirrorStatus", self._get_status),
             ApiRoute("/v1/mirrors/{name}/last-write", "LastWrite", self._last_write, least=AccessRole.ADMIN),
-            ApiRoute("/v1/mirrors/{name}/{verb}", "Operation", self._post_command, "POST"),
+            ChangeRoute("/v1/mirrors/{name}/{verb}", "Operation", self._prepare_command),
         )
         self._folder = folder.resolve() if folder.is_symlink() else folder  # Agents may outlive the link.
         self._launcher = launcher
@@ -177,6 +192,10 @@ class Mirrors(Controller):
     def is_needed(self) -> bool:
         """Whether any mirror is meant to run on this node."""
         return any(self._folder.glob(f"*/{WANTED}"))
+
+    @property
+    def _me(self) -> str:
+        return self.servers.own or "this node"
 
     async def run(self) -> None:
         """Keep an agent running for every mirror that is wanted. The agents go on when this task ends."""
@@ -285,23 +304,31 @@ class Mirrors(Controller):
         """Return the status of every mirror on this node."""
         return {"mirrors": list((await self.show()).data)}
 
-    async def _create(self, *, mirror: str) -> Mapping[str, Any]:
+    async def _prepare_creation(self, *, mirror: str) -> Prepared:
         """Create a mirror from `mirror`, the text of a new mirror.toml."""
         config = parse(mirror, Path("the new mirror"))
         await try_arbiter(config)
+        await asyncio.to_thread(self._check_new, config)
+        return Prepared(plans.creation_plan(config, self._me), partial(self._create, config))
+
+    async def _create(self, config: MirrorConfig) -> Mapping[str, Any]:
         with writing(self._folder, "See whether that disk is full or read-only"):
             await asyncio.to_thread(self._create_folder, config)
         self._emit("mirror.created", f"mirror {config.name} is created", {"mirror": config.name})
         return as_data(config)
 
-    def _create_folder(self, config: MirrorConfig) -> None:
-        """Check the new mirror's `config`, then create its folder. Nothing is written if a check raises FarmError."""
+    def _check_new(self, config: MirrorConfig) -> None:
         folder = self._folder / config.name
         check_keys(config)
         if config.name in self.names():
             save(folder, load(folder))  # Raises, because the mirror exists already.
         if (refused := overlap_error(config, self._folder)) is not None:
             raise refused
+
+    def _create_folder(self, config: MirrorConfig) -> None:
+        """Check the new mirror's `config`, then create its folder. Nothing is written if a check raises FarmError."""
+        folder = self._folder / config.name
+        self._check_new(config)
         if folder.exists():
             delete(folder)  # Left by a removal during a power failure. The new mirror must not read it.
         save(folder, config)
@@ -323,25 +350,54 @@ class Mirrors(Controller):
             raise LAST_WRITE_UNKNOWN.error(mirror=name, cause=result.failure)
         return dict(json.loads(result.output))
 
-    async def _post_command(self, request: Request) -> Mapping[str, Any]:
+    async def _prepare_command(
+        self, request: Request, verb: str, body: MirrorCommandBody, consent: Consent
+    ) -> Prepared:
         """Give a command to one mirror, such as start, stop, promote, resync or remove."""
-        name, verb = self._name_in(request), str(request.path_params["verb"])
-        body = await read_body(request, VerbOptions, only=_OPTIONS.get(verb, ()))
-        if verb == "start":
-            return await self._start(name)
-        if verb == "stop":
-            answer = await self.stop(name, body)
-            text = will_restart_text(name, self.servers.own)
-            return {**answer, "text": text} if name in self._modules else answer
+        name = self._name_in(request)
+        given = {option: value for option, value in asdict(body).items() if value is not None}
+        options = body_from(given, VerbOptions, only=_OPTIONS.get(verb, ()))
         if verb == "promote":
-            if name in self._modules:  # Only the module checks whether the other server still serves.
-                raise MIRROR_HAS_MODULE.error(mirror=name)
-            await self.wait_until_started(name)
-        if verb in ("begin-restore", "end-restore") and name in self._modules:
-            return await self._set_restoring(name, begins=verb == "begin-restore")
+            return await self._prepare_promotion(name, replace(options, accept=named_loss(consent.accept)))
         if verb == "remove":
-            return await self._remove(name, force=bool(body.force))
-        return await self.command(name, verb, body)
+            force = bool(options.force)
+            plan = plans.removal_plan(self._config(name), self._me, await self._check_removal(name, force=force))
+            return Prepared(plan, partial(self._remove, name, force=force))
+        plan = plans.command_plan(name, self._me, verb, options)
+        if verb == "start":
+            check_keys(self._config(name))
+            return Prepared(plan, partial(self._start, name))
+        if verb == "stop":
+            await self._check_stop(name, options)
+            return Prepared(plan, partial(self._stop_by_order, name, options))
+        if verb in ("begin-restore", "end-restore") and name in self._modules:
+            return Prepared(plan, partial(self._set_restoring, name, begins=verb == "begin-restore"))
+        if await self.check(name, verb, options):
+            plan = plans.command_plan(name, self._me, verb, options, gives_up_newer=True)
+        return Prepared(plan, partial(self.command, name, verb, options))
+
+    async def _prepare_promotion(self, name: str, options: VerbOptions) -> Prepared:
+        if name in self._modules:  # Only the module checks whether the other server still serves.
+            raise MIRROR_HAS_MODULE.error(mirror=name)
+        await self.wait_until_started(name)
+        promotion = await weigh_promotion(partial(self.check, name, "promote"), options)
+        return Prepared(promotion.plan(name, self._me), partial(self.command, name, "promote", promotion.options))
+
+    async def _check_stop(self, name: str, options: VerbOptions) -> None:
+        """Raise what `stop` would raise, as far as that can be known."""
+        if FirstAgent(self.folder(name)).runs():
+            return
+        await self._process(name).wait_for_launch()
+        try:
+            await self.check(name, "stop", options)
+        except DaemonUnreachable:
+            if not self._is_wanted(name):
+                self._process(name).failure = None  # Do not repeat why a start failed: that may be fixed by now.
+                raise self._process(name).not_running_error() from None
+
+    async def _stop_by_order(self, name: str, options: VerbOptions) -> Mapping[str, Any]:
+        answer = await self.stop(name, options)
+        return {**answer, "text": will_restart_text(name, self.servers.own)} if name in self._modules else answer
 
     async def _set_restoring(self, name: str, *, begins: bool) -> Mapping[str, Any]:
         """Set (if `begins`) or clear the mark that a backup is being restored into the mirror `name`.
@@ -405,6 +461,22 @@ class Mirrors(Controller):
         await self._process(name).ended(_STOP_S)
         return answer
 
+    def _removal_program(self, name: str) -> LastingProcess:
+        unit, folder = f"farm-mirror-removal@{name}.service", self.folder(name).resolve()
+        return LastingProcess(unit, "farmd.mirror.datapath.removal", (str(folder),), self._removal_log(name))
+
+    def _removal_log(self, name: str) -> Path:
+        return self._folder / f".{name}.removal"
+
+    async def _check_removal(self, name: str, *, force: bool) -> str:
+        """Return the warnings of `check_removal` for the mirror `name`. Raises FarmError if it cannot be removed."""
+        folder, config = self.folder(name).resolve(), self._config(name)
+        # An earlier command may have begun it, perhaps before a reload.
+        has_begun = await self._launcher.runs(self._removal_program(name))
+        if not has_begun:
+            os.close(await asyncio.to_thread(lock, folder / "lock", _END_S))  # refused while the mirror runs
+        return await asyncio.to_thread(check_removal, config, folder, force=force or has_begun)
+
     async def _remove(self, name: str, *, force: bool) -> Mapping[str, Any]:
         """Remove the folder and guard mounts of the stopped mirror `name`, and return the API's answer.
 
@@ -412,13 +484,8 @@ class Mirrors(Controller):
         overrides the refusals of `check_removal`. Raises FarmError if the mirror runs, or the removal fails.
         """
         folder, config = (self._folder / name).resolve(), self._config(name)
-        unit, log = f"farm-mirror-removal@{name}.service", self._folder / f".{name}.removal"
-        program = LastingProcess(unit, "farmd.mirror.datapath.removal", (str(folder),), log)
-        has_begun = await self._launcher.runs(program)  # An earlier command began it, perhaps before a reload.
-        if not has_begun:
-            os.close(await asyncio.to_thread(lock, folder / "lock", _END_S))  # refused while the mirror runs
-        warnings = await asyncio.to_thread(check_removal, config, folder, force=force or has_begun)
-        if not has_begun:
+        program, warnings = self._removal_program(name), await self._check_removal(name, force=force)
+        if not await self._launcher.runs(program):
             try:
                 await self._launcher.start(program)
             except FarmError:  # If the removal has run, its last words say more than this error.
@@ -429,7 +496,7 @@ class Mirrors(Controller):
             if (last_words := await self._launcher.last_words(program)) is not None:
                 break
             await asyncio.sleep(_POLL_S)
-        log.unlink(missing_ok=True)
+        self._removal_log(name).unlink(missing_ok=True)
         if (folder / FILE).exists():
             # If a moved guard mount was the reason, say so here, not only in systemd's log.
             for directory in config.directories:
@@ -455,11 +522,22 @@ class Mirrors(Controller):
         try:
             answer = await RunVerb(verb, body).send(self._process(name).ask, within_s=_COMMAND_S)
         except FarmError as error:
-            if verb == "promote" and error.accept:
+            if verb == "promote" and error.accept not in ("", SECOND_PRIMARY):
                 self._refused[name] = error.finding
-            cause, step = self._with_node_names(name, error.cause), self._with_node_names(name, error.next_step)
-            raise reworded(error, cause=cause, next_step=step) from error
+            raise self._error_with_node_names(name, error) from error
         return {"accepted": True, **answer, "text": self._with_node_names(name, answer.get("text", ""))}
+
+    async def check(self, name: str, verb: str, body: VerbOptions) -> bool:
+        """Raise what `command` would raise, as far as the agent can know that. See `CheckVerb` for the result."""
+        try:
+            try:
+                return await CheckVerb(verb, body).send(self._process(name).ask, within_s=_COMMAND_S)
+            except FarmError as error:
+                if not UNKNOWN_CALL.matches(error):
+                    raise
+            return check_by_status(await self.status(name, within_s=_SINGLE_STATUS_S), verb, body)
+        except FarmError as error:
+            raise self._error_with_node_names(name, error) from error
 
     async def wait_until_started(self, name: str) -> AgentStatus:
         """Return the status of the mirror `name`, after waiting for an agent that farmd is about to start.
@@ -580,6 +658,10 @@ class Mirrors(Controller):
             self._emit(MirrorEventType.PROCESS_LOST, event.text, {**data, UNWATCHED: True})
         elif event.kind != "found" or self._emits_found:
             self._emit(f"mirror.process.{event.kind}", event.text, data)
+
+    def _error_with_node_names(self, name: str, error: FarmError) -> FarmError:
+        cause, step = self._with_node_names(name, error.cause), self._with_node_names(name, error.next_step)
+        return reworded(error, cause=cause, next_step=step)
 
     def _with_node_names(self, name: str, text: str) -> str:
         """Return an agent's `text` with "node 1" and "node 2" replaced by the node names of the mirror `name`."""

@@ -109,10 +109,14 @@ class ModuleBackups:
         return self._result.exists()
 
     def ask(self) -> None:
-        """Make a backup due at once. Raises Refused while backups wait for a person to confirm or restore the data."""
+        """Make a backup due at once. Raises as `refuse_if_held` does."""
+        self.refuse_if_held()
+        self.is_asked = True
+
+    def refuse_if_held(self) -> None:
+        """Raise Refused while backups wait for a person to confirm or restore the data."""
         if self._record.is_held or self._restoring.exists():
             raise BACKUP_NEEDS_CONFIRMATION.error(module=self._module)
-        self.is_asked = True
 
     def due_job(self, *, at_once: bool) -> BackupJob | None:
         """Return the backup that is due, or None. With `at_once`, ignore the pause after a failure.

@@ -5,10 +5,11 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from typing import cast
 
 from farmd.apps import layout
 from farmd.base.errors import FarmError, Refused
@@ -18,9 +19,11 @@ from farmd.config.farm.values import FarmConfig
 from farmd.config.module.pair import mirror_of
 from farmd.config.module.values import ApplicationMark, BootPolicy, OtherModule
 from farmd.daemon.mirrors.manager import Mirrors
+from farmd.daemon.mirrors.promotion import named_loss
 from farmd.daemon.modules.agents import OcfAgents
 from farmd.daemon.modules.all_nodes import AllNodes
 from farmd.daemon.modules.change_plan import plan_change
+from farmd.daemon.modules.command_plans import COMMANDS, SWITCHES, command_plan, standby_drill_plan, switchover_plan
 from farmd.daemon.modules.light import WILLS, RestingInstances, SingleInstance
 from farmd.daemon.modules.pair import PrimaryStandby
 from farmd.daemon.modules.pair_clients import clients_here
@@ -35,6 +38,7 @@ from farmd.daemon.network.local_routes import LocalRoutes
 from farmd.daemon.network.proxies import NodeProxies
 from farmd.daemon.policy.eligibility import MODULE, unknown
 from farmd.daemon.policy.health import is_in_force
+from farmd.daemon.runtime.change_route import Prepared
 from farmd.daemon.runtime.context import DaemonContext
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, ControllerStatus, StepResult, keep_running
 from farmd.daemon.runtime.eligibility import Eligibility
@@ -52,11 +56,14 @@ from farmd.findings.catalogue.module_commands import (
     NOT_A_MIRROR_MODULE,
 )
 from farmd.findings.catalogue.modules import CHECK_BLIND, CHECK_NOT_RUN, NOT_IN_FORCE
+from farmd.findings.consent import require_consent
 from farmd.findings.finding import Finding, Severity
+from farmd.mirror.connection.agent_calls import VerbOptions
 from farmd.model.answers import ModuleClients, ModuleData, ModuleList, Operation
 from farmd.model.cluster.nodes import Role
 from farmd.model.mirror_change import MirrorChangeData, MirrorChangePlan
 from farmd.model.module_options import MirrorOptions
+from farmd.model.plans import Consent, PlanStep
 from farmd.model.runtime.events import ModuleEventType
 from farmd.modules import catalogue, memory
 from farmd.modules.application import remove_old_overrides
@@ -73,20 +80,6 @@ _AGAIN_S = 5.0
 """Seconds between two attempts to manage a module."""
 _FIRST_S, _FIRST_POLL_S = 4.0, 0.02
 """For this long after farmd's start, questions wait until the modules' roles are known. The engine may need 3 s."""
-_COMMANDS = {
-    "start": "starts",
-    "stop": "stops",
-    "restart": "restarts its application",
-    "stopstart": "stops and starts again",
-    "forcestop": "is ended by force",
-}
-_SWITCHES = {
-    "pause": "has its checks paused",
-    "resume": "has its checks running again",
-    "boot-on": "starts when this node does",
-    "boot-off": "does not start when this node does",
-    "boot-auto": "starts when this node does, if it ran before",
-}
 _PAIR_COMMANDS = {
     "swap": "is handed over to its other node",
     "prim": "becomes primary here",
@@ -471,46 +464,72 @@ class ModuleManager(Controller):
         pair = self._pairs.get(self.supervisor(name).config.name)
         return await clients_here(self._config, name, None if pair is None else pair.clients)
 
-    async def command(self, name: str, verb: str, cause: str, accept: str = "", *, force: bool = False) -> Operation:
-        """Carry out the command `verb`, such as start, stop, pause or swap, for the module `name`. Raises FarmError.
+    async def command(self, name: str, verb: str, cause: str) -> Operation:
+        """Carry out farmd's own command `verb` for the module `name`, which needs no consent. Raises FarmError."""
+        prepared = await self.prepare(name, verb, cause)
+        require_consent(prepared.plan, Consent())
+        return cast(Operation, await prepared.run())
+
+    async def prepare(
+        self, name: str, verb: str, cause: str, accept: Collection[str] = (), *, force: bool = False
+    ) -> Prepared:
+        """Check and plan the command `verb`, such as start, pause or swap, for the module `name`. Raises FarmError.
 
         `cause` is empty for a person's command; a stop or restart with a `cause` counts as a failure. `accept` and
-        `force` apply only to the promotion `prim`: `accept` names the loss of data that the user accepts, and with
-        `force` an empty replica may replace the peer's files. A person's command to an application also goes to its
-        jobs module.
+        `force` apply only to the promotion `prim`: `accept` has the codes that the person has named, and with `force`
+        an empty replica may replace the peer's files. A person's command to an application also goes to its jobs
+        module.
         """
-        supervisor = self.supervisor(name)
-        if verb in _PAIR_COMMANDS:
-            return await self._command_pair(name, verb, cause, accept, force=force)
-        outcome = await self._command_one(supervisor, verb, cause)
+        supervisors = [self.supervisor(name)]
+        if verb == "prim":
+            return await self._prepare_promotion(name, cause, VerbOptions(named_loss(accept), force=force or None))
+        if verb == "swap":
+            return await self._prepare_switchover(name, cause)
+        if verb == "trial":
+            return await self._prepare_standby_drill(name, cause)
+        self._refuse_command(supervisors[0], verb, cause)
         if not cause and (jobs := self._jobs_of(name)):
             with suppress(Refused):  # The jobs are stopped here, or not in force yet.
-                await self._command_one(self.supervisors[jobs], verb, cause)
-        return outcome
+                self._refuse_command(self.supervisors[jobs], verb, cause)
+                supervisors.append(self.supervisors[jobs])
+
+        async def run() -> Operation:
+            outcomes = [await self._command_one(supervisor, verb, cause) for supervisor in supervisors]
+            return outcomes[0]
+
+        pair = self._pairs.get(name)
+        names = [supervisor.config.name for supervisor in supervisors]
+        return Prepared(command_plan(verb, names, self._me, pair.peer if pair and pair.can_move else ""), run)
 
     def _jobs_of(self, name: str) -> str:
         """Return this node's module with the workers and timers of the application `name`; "" if there is none."""
         jobs = self.supervisors.get(layout.jobs_module(name))
         return jobs.config.name if jobs and jobs.config.application == ApplicationMark(name) else ""
 
+    def _refuse_command(self, supervisor: ModuleSupervisor, verb: str, cause: str) -> None:
+        """Raise FarmError unless the module of `supervisor` takes the command `verb`, which is none for mirrors."""
+        if verb in SWITCHES:
+            return
+        if verb not in COMMANDS:
+            raise NO_SUCH_MODULE_COMMAND.error(verb=verb, known=(*COMMANDS, *SWITCHES, *_PAIR_COMMANDS))
+        if supervisor.config.name in self._early and verb not in ("stop", "forcestop"):
+            raise MODULE_NOT_APPLIED.error(module=supervisor.config.name)
+        supervisor.refuse_command(verb, cause)
+
     async def _command_one(self, supervisor: ModuleSupervisor, verb: str, cause: str) -> Operation:
-        """Carry out `command` for the module of `supervisor` alone. `verb` is none for mirrors. Raises FarmError."""
-        name = supervisor.config.name
-        if verb in _SWITCHES:
-            self.emit_about(name, f"module.{verb}", _SWITCHES[verb])
+        """Carry out a command that has passed `_refuse_command`, for the module of `supervisor` alone."""
+        name, (_, effect) = supervisor.config.name, (COMMANDS | SWITCHES)[verb]
+        if verb in SWITCHES:
+            self.emit_about(name, f"module.{verb}", effect)
             switch, _, policy = verb.partition("-")
             supervisor.set_at_boot(BootPolicy(policy)) if policy else supervisor.pause(switch == "pause")
-            return Operation(accepted=True, text=f"{name} {_SWITCHES[verb]}")
-        if verb not in _COMMANDS:
-            raise NO_SUCH_MODULE_COMMAND.error(verb=verb, known=(*_COMMANDS, *_SWITCHES, *_PAIR_COMMANDS))
-        if name in self._early and verb not in ("stop", "forcestop"):
-            raise MODULE_NOT_APPLIED.error(module=name)
+            return Operation(accepted=True, text=f"{name} {effect}")
         if not cause:
-            self.emit_about(name, f"module.{verb}_requested", f"{_COMMANDS[verb]}: somebody ordered it")
+            self.emit_about(name, f"module.{verb}_requested", f"{effect}: somebody ordered it")
         supervisor.command(verb, cause)
         if name in self._early and verb == "stop" and not supervisor.has_begun:
             await supervisor.begin()  # The supervisor then stops what an earlier version of the module left running.
-        return Operation(accepted=True, text=f"{name} {_COMMANDS[verb]}")
+        return Operation(accepted=True, text=f"{name} {effect}")
 
     def pair(self, name: str) -> PrimaryStandby:
         """Return the placement of the mirror module `name`. Raises Refused if there is no such mirror module here."""
@@ -528,24 +547,43 @@ class ModuleManager(Controller):
         self.pair(name)
         return self._trials[name]
 
-    async def _command_pair(self, name: str, verb: str, cause: str, accept: str, *, force: bool) -> Operation:
-        """Begin a switchover (`verb` "swap"), promotion ("prim") or standby drill ("trial") of a mirror module.
+    async def _prepare_switchover(self, name: str, cause: str) -> Prepared:
+        pair = self.pair(name)
+        begin = await pair.prepare_swap()
 
-        `name` is the module, and `cause` the reason for the log, "" for a person's command. For a promotion, `accept`
-        names the loss of data that the user accepts, and with `force` an empty replica may replace the peer's files.
-        Raises FarmError if the command is refused.
-        """
+        async def run() -> Operation:
+            begin()
+            return self._log_pair_command(name, "swap", cause)
+
+        return Prepared(switchover_plan(name, pair.moving_together(), self._me, pair.peer), run)
+
+    async def _prepare_standby_drill(self, name: str, cause: str) -> Prepared:
+        trial = self.trial(name)
+        await trial.refuse_drill()
+
+        async def run() -> Operation:
+            await trial.begin()
+            return self._log_pair_command(name, "trial", cause)
+
+        return Prepared(standby_drill_plan(name, self._me), run)
+
+    async def _prepare_promotion(self, name: str, cause: str, options: VerbOptions) -> Prepared:
         pair, supervisor = self.pair(name), self.supervisor(name)
-        if verb == "prim" and supervisor.has_begun and not supervisor.machine.wanted:
+        if supervisor.has_begun and not supervisor.machine.wanted:
             raise MODULE_IS_STOPPED.error(module=name, me=self._me)
-        if verb == "prim" and accept != "first":  # A new mirror has no primary, and its register may still be starting.
-            report = await self._engine.report()
-            has_lease = report.has_lease
+        if options.accept != "first":  # A new mirror has no primary, and its register may still be starting.
+            has_lease = (await self._engine.report()).has_lease
             await pair.readiness.refuse_second_primary(has_lease=has_lease, peer_has_clients=pair.peer_has_clients)
-        if verb == "trial":
-            await self._trials[name].begin()
-        else:
-            await (pair.swap() if verb == "swap" else pair.promote(accept, force=force))
+        promotion = await pair.weigh_promotion(options)
+
+        async def run() -> Operation:
+            await pair.promote(promotion.options)
+            return self._log_pair_command(name, "prim", cause, promotion.options.accept)
+
+        return Prepared(promotion.plan(name, self._me, PlanStep("start", f"{name} starts", self._me)), run)
+
+    def _log_pair_command(self, name: str, verb: str, cause: str, accept: str | None = None) -> Operation:
+        """Log that the mirror module `name` got the command `verb`, and return the API's answer."""
         text = f"{_PAIR_COMMANDS[verb]}: {cause or 'somebody ordered it'}" + f" with --accept {accept}" * bool(accept)
         self._emitter(name)(f"module.{verb}_requested", text, cause, {"accept": accept} if accept else None)
         return Operation(accepted=True, text=f"{name} {_PAIR_COMMANDS[verb]}")

@@ -6,9 +6,10 @@ from __future__ import annotations
 import asyncio
 import json
 import time
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from farmd.base.errors import DaemonUnreachable, FarmError, Refused
@@ -20,6 +21,7 @@ from farmd.config.farm.values import FarmConfig
 from farmd.config.mirror.reader import MirrorConfig, load
 from farmd.config.module.values import guests_on
 from farmd.daemon.mirrors.manager import Mirrors, MirrorsModule
+from farmd.daemon.mirrors.promotion import Promotion, weigh_promotion
 from farmd.daemon.modules.footprint import FootprintMonitor
 from farmd.daemon.modules.layout import MirrorChange
 from farmd.daemon.modules.mirror_starter import MIRROR_STARTS, MirrorStarter
@@ -366,15 +368,21 @@ class PrimaryStandby(Controller, Placement):
         return False
 
     async def swap(self) -> None:
-        """Begin to hand the module over to the other node. Raises Refused if that node is not ready for it.
+        """Begin to hand the module over to the other node. Raises Refused if that node is not ready for it."""
+        (await self.prepare_swap())()
+
+    async def prepare_swap(self) -> Callable[[], None]:
+        """Return the function that begins a switchover. Raises Refused if the other node is not ready for it.
 
         Modules that follow each other move together, whichever of them was named.
         """
         is_planned = self._seen.in_view and self._seen.peer_in_view  # Else the peer asks for each module by itself.
         if is_planned and (followed := self._moves_with()):
-            await followed.swap()
-            return
+            return await followed.prepare_swap()
         await asyncio.gather(*(pair._check_swap() for pair in (self._with_followers() if is_planned else [self])))
+        return self._leave
+
+    def _leave(self) -> None:
         self._shall_leave = True
         self.wake()
 
@@ -429,22 +437,29 @@ class PrimaryStandby(Controller, Placement):
             self.wake()
         return can_begin
 
-    async def promote(self, accept: str, *, force: bool = False) -> None:
-        """Make this node the module's primary at an administrator's command.
+    async def weigh_promotion(self, options: VerbOptions) -> Promotion:
+        """Return what an administrator's promotion with at least `options` would cost. Raises FarmError."""
+        if self._mirror.arbiter == "operator" and await self.readiness.is_peer_no_primary():
+            options = replace(options, is_peer_off=True)
+        return await weigh_promotion(partial(self._ask_to_promote, self._mirrors.check), options)
 
-        `accept` names the loss of data that the user accepts, such as "stale", or "first" for a new mirror; "" accepts
-        none. With `force`, an empty replica may replace the peer's files. Raises FarmError that says what would be
-        lost.
-        """
+    async def promote(self, options: VerbOptions) -> None:
+        """Make this node the module's primary, with the `options` that a person has accepted. Raises FarmError."""
+        await self._ask_to_promote(self._mirrors.command, options)
+        self.wake()
+
+    async def _ask_to_promote(
+        self, ask: Callable[[str, str, VerbOptions], Awaitable[object]], options: VerbOptions
+    ) -> None:
+        """Have the agent check a promotion or carry it out, as `ask` does."""
         try:
             status = await self._mirrors.wait_until_started(self._mirror.name)
-            if accept == "first" and status.get("generation") == status.get("peer", {}).get("generation") == BLANK:
-                accept = "stale"  # Both replicas are new, but the register may remember a removed module of this name.
-            body = VerbOptions(accept, force=force) if accept else NO_OPTIONS
-            await self._mirrors.command(self._mirror.name, MirrorVerb.PROMOTE, body)
+            are_new = status.get("generation") == status.get("peer", {}).get("generation") == BLANK
+            if options.accept == "first" and are_new:  # The register may remember a removed module of this name.
+                options = replace(options, accept="stale")
+            await ask(self._mirror.name, MirrorVerb.PROMOTE, options)
         except DaemonUnreachable as error:
             raise MIRROR_UNREACHABLE.error(module=self._supervisor.config.name, cause=error.cause) from error
-        self.wake()
 
     async def _run_machine(self) -> bool:
         """Give the state machine that decides on takeovers the present facts, and carry out its commands.
@@ -681,7 +696,8 @@ class PrimaryStandby(Controller, Placement):
             self.wake()
             return WaitReason("its files are copied into the image")
         try:
-            await self.promote("first", force=True)  # The person has agreed to the plan of `module add`.
+            # The person has agreed to the plan of `module add`, which has found no primary on the other node.
+            await self.promote(VerbOptions("first", force=True, is_peer_off=True))
         except FarmError as error:
             give_up = f"{error.next_step}. To give up, run `farmctl module remove {self._supervisor.config.name}`"
             why = f"its files here cannot be the initial data yet: {error.cause}"

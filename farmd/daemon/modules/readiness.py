@@ -172,6 +172,10 @@ class PairReadiness(Controller):
         is_primary = await self._peer_field(f"/v1/mirrors/{name}", "role") == ReplicaRole.PRIMARY
         return is_primary and bool(await self._peer_field(module_path(name), "wanted"))
 
+    async def is_peer_no_primary(self) -> bool:
+        """Return whether the other node's farmd says that its replica is not primary, nor about to be."""
+        return await self._peer_field(f"/v1/mirrors/{self._config.name}", "role") in ("stopped", "starting", "waiting")
+
     async def refuse_second_primary(self, *, has_lease: bool, peer_has_clients: bool = False) -> None:
         """Raise Refused if a promotion here could make a second primary, because the peer runs the module or may do so.
 

@@ -11,10 +11,9 @@ from farmd.base.net.codec import SPARSE
 
 @dataclass(frozen=True, slots=True)
 class CommandBody:
-    """A command for a module. A stop or restart with a `cause` counts as a failure. `accept` names an accepted loss."""
+    """A command for a module. A stop or restart with a `cause` counts as a failure. `force` is for a promotion."""
 
     cause: str = ""
-    accept: Annotated[str, SPARSE] = ""
     force: Annotated[bool, SPARSE] = False
 
 

@@ -18,15 +18,16 @@ from farmd.base.terminal import printable_line
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.reach import refuse_unfit_clients
 from farmd.daemon.modules import plan as module_plan
+from farmd.daemon.modules.command_plans import backup_plan
 from farmd.daemon.modules.footprint import InstallationData, installation
 from farmd.daemon.modules.journal import module_journal
 from farmd.daemon.modules.manager import ModuleManager
 from farmd.daemon.modules.owners import ParentsData, ids_here, parents_here
 from farmd.daemon.modules.requests import CommandBody, DirectoriesBody, OwnerNamesBody
+from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute, Query
 from farmd.findings.catalogue.api import (
-    ACCEPT_NEEDS_ADMIN,
     NOT_A_PORT,
     NOT_A_RESOURCE,
     NOT_A_SEVERITY,
@@ -37,7 +38,6 @@ from farmd.findings.catalogue.api import (
 from farmd.findings.catalogue.footprint import LOSES_DATA, STANDBY_LACKS, WRITES_OUTSIDE
 from farmd.findings.finding import Finding, Severity
 from farmd.model.answers import (
-    BackupData,
     CatalogueData,
     DirectoriesData,
     ModuleFitnessData,
@@ -48,6 +48,7 @@ from farmd.model.answers import (
 )
 from farmd.model.mirror_change import MirrorChangePlan, OwnerIdsData
 from farmd.model.module_options import MirrorOptions, ReadyOptions
+from farmd.model.plans import Consent
 from farmd.model.rolling import CheckOutcomes
 from farmd.model.runtime.callers import AccessRole
 from farmd.model.runtime.resources import ResourceState
@@ -64,12 +65,10 @@ _SEVERITIES = ("info", "warning", "error")
 def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple[ApiRoute, ...]:
     """Return the API routes for modules, which are answered by the module manager `host`."""
 
-    async def command(request: Request, module: str, verb: str, body: CommandBody) -> Operation:
+    async def command(module: str, verb: str, body: CommandBody, consent: Consent) -> Prepared:
         """Give a command to a module on this node, such as start, stop, restart or switchover."""
-        if body.accept and not request.state.caller.role.may(AccessRole.ADMIN):
-            raise ACCEPT_NEEDS_ADMIN.error(accept=body.accept, role=AccessRole.ADMIN)
         # The cause also becomes a part of the module's state.
-        return await host.command(module, verb, printable_line(body.cause), body.accept, force=body.force)
+        return await host.prepare(module, verb, printable_line(body.cause), consent.accept, force=body.force)
 
     async def run_checks(*, within_ms: int = 0, modules: list[str] | None = None) -> CheckOutcomes:
         """Run the checks that decide about clients now, and return what each has seen.
@@ -174,9 +173,11 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
         backups = host.trial(module).backups
         return backups.merge_peer_record(body) if backups else {}
 
-    async def back_up(module: str) -> BackupData:
+    async def back_up(module: str) -> Prepared:
         """Have this standby make a backup now. The module's status tells when it has ended."""
-        return host.trial(host.supervisor(module).config.name).back_up()
+        trial = host.trial(host.supervisor(module).config.name)
+        trial.refuse_backup()
+        return Prepared(backup_plan(module, config.me.name), trial.back_up)
 
     async def allow_backups(module: str) -> Operation:
         """Confirm the data of a new mirror, so that its backups begin."""
@@ -206,12 +207,12 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
         ApiRoute("/v1/modules/{module}/installation", "ModuleInstallation", partial(_installation, host), least=ADMIN),
         ApiRoute("/v1/modules/{module}/stamp", "ModuleStamp", partial(_stamp, host), least=ADMIN),
         ApiRoute("/v1/modules/{module}/backup-record", "BackupRecord", backup_record, "POST", is_command=False),
-        ApiRoute("/v1/modules/{module}/backup", "Backup", back_up, "POST", CONTROL),
+        ChangeRoute("/v1/modules/{module}/backup", "Backup", back_up, least=CONTROL),
         ApiRoute("/v1/modules/{module}/allow-backups", "Operation", allow_backups, "POST"),
         ApiRoute("/v1/modules/{module}/before-update", "Operation", partial(_before_update, host), "POST"),
         ApiRoute("/v1/modules/{module}/resources", "Operation", set_resource, "POST", is_command=False),
         ApiRoute("/v1/modules/{module}/say", "Operation", say, "POST", is_command=False),
-        ApiRoute("/v1/modules/{module}/{verb}", "Operation", command, "POST", CONTROL),
+        ChangeRoute("/v1/modules/{module}/{verb}", "Operation", command, least=CONTROL),
     )
 
 

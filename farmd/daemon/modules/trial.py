@@ -144,12 +144,8 @@ class StandbyTrial(Controller):
             lacks_data=record.lacks_data,
         )
 
-    async def begin(self) -> None:
-        """Ask for a standby drill, which the next step starts.
-
-        It replaces a running automatic drill, which may predate a repair. Raises FarmError if this node is no ready
-        standby, the module cannot have a drill, or a drill that somebody asked for is waiting or running.
-        """
+    async def refuse_drill(self) -> None:
+        """Raise FarmError if this node is no ready standby, the module can have no drill, or one was asked for."""
         name = self._supervisor.config.name
         if self._supervisor.displayed_state != _STANDBY:
             raise NOT_A_STANDBY.error(module=name, state=self._supervisor.state)
@@ -157,19 +153,31 @@ class StandbyTrial(Controller):
             await job_of(self._supervisor, self._reached)
         if self._is_asked or (self._is_running and not self._record.is_automatic):
             raise STANDBY_TEST_RUNNING.error(module=name)
+
+    async def begin(self) -> None:
+        """Ask for a standby drill, which the next step starts. Raises as `refuse_drill` does.
+
+        It replaces a running automatic drill, which may predate a repair.
+        """
+        await self.refuse_drill()
         self._is_asked = True
         self.wake()
 
-    def back_up(self) -> BackupData:
-        """Ask for a backup, which begins when no drill runs, and return the state of the module's backups.
-
-        Raises FarmError if the module has no backup command or may make no backup, or this node is no ready standby.
-        """
+    def refuse_backup(self) -> None:
+        """Raise FarmError if the module has no backup command or may make no backup, or this is no ready standby."""
         name = self._supervisor.config.name
         if self.backups is None:
             raise NO_BACKUP_COMMAND.error(module=name)
         if not self._is_free():
             raise BACKUP_NEEDS_STANDBY.error(module=name)
+        self.backups.refuse_if_held()
+
+    async def back_up(self) -> BackupData:
+        """Ask for a backup that has passed `refuse_backup`, and return the state of the module's backups.
+
+        It begins when no drill runs.
+        """
+        assert self.backups is not None
         self.backups.ask()
         self.wake()
         return self.backups.data

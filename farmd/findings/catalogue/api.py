@@ -43,9 +43,6 @@ ALONE_NEEDS_ADMIN = refusal(
     "Log in as somebody with the role {role}",
     raises=NotPermitted,
 )
-ACCEPT_NEEDS_ADMIN = ALONE_NEEDS_ADMIN.variant(
-    about="--accept {accept}", remedy="Leave --accept out, or log in as somebody with the role {role}"
-)
 BODY_WITHOUT_LENGTH = refusal(
     "body-too-long",
     "request body",

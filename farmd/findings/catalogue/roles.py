@@ -119,6 +119,18 @@ MIRROR_HAS_CONTENT = refusal(
     "Leave out `--accept first`: it is only for a new mirror.",
 )
 PEER_IS_PRIMARY = refusal("mirror-has-primary", "promote", "{peer} is primary", "{remedy}")
+PEER_MAY_BE_PRIMARY = refusal(
+    "peer-may-be-primary",
+    "promote",
+    "{peer} does not answer, and without a tiebreaker nobody knows whether it is primary. If it is, both nodes take "
+    "writes, and what it wrote alone is missing here",
+    "Start {peer}, or mend the network. Only if you have made sure that it is switched off, promote this node",
+    runbook="no-primary",
+)
+PEER_STAYS_PRIMARY = PEER_MAY_BE_PRIMARY.variant(
+    text="{peer} is primary, and without a tiebreaker it would stay so",
+    remedy="Demote {peer} first. Only if both nodes are to take writes, promote this node",
+)
 PROMOTION_DISK_HANGS = refusal(
     "promotion-disk-hangs", "promote", "this node's disk hangs", "See `dmesg`, and {repair}.", runbook="disk-failed"
 )

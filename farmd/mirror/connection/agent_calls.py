@@ -31,6 +31,8 @@ class VerbOptions:
     force: Annotated[bool | None, SPARSE] = None
     """Go on although programs use the files and, unless `lossless`, although the disk hangs."""
     lossless: Annotated[bool, SPARSE] = False
+    is_peer_off: Annotated[bool, SPARSE] = False
+    """See `Promote.is_peer_off`."""
     by_itself: Annotated[bool, SPARSE] = False
     """farmd asks for a module. The request never expires: a late failover still helps."""
     for_removal: Annotated[bool, SPARSE] = False
@@ -70,6 +72,16 @@ class IsReplaced(MirrorAgentCall[bool], name="is-replaced", reply_key="data"):
 
 class RunVerb(MirrorAgentCall[Message], name="order", reply_key="data"):
     """Carry out a command of `farmctl mirror`, or of a module. The answer is that of the API."""
+
+    verb: str
+    body: VerbOptions
+
+
+class CheckVerb(MirrorAgentCall[bool], name="check", reply_key="data"):
+    """Raise what `RunVerb` would raise, as far as that can be known, and change nothing.
+
+    Return whether the command would give up a replica that is, or may be, the newer one.
+    """
 
     verb: str
     body: VerbOptions

@@ -28,6 +28,7 @@ from farmd.findings.catalogue.module_commands import NO_SUCH_MIRROR_COMMAND
 from farmd.findings.catalogue.roles import REPLICA_STALE
 from farmd.findings.finding import reworded
 from farmd.mirror.connection.agent_calls import (
+    CheckVerb,
     GetAgentStatus,
     IsReplaced,
     MirrorAgentCall,
@@ -46,7 +47,16 @@ from farmd.mirror.node.monitors.programs import who_uses
 from farmd.mirror.node.peer_messages import AskHandover, AskHandoverIfIdle, TakesOver
 from farmd.mirror.node.replication.primary import FORCED_IDLE_WAIT_S, IDLE_WAIT_S
 from farmd.mirror.node.status import agent_status, may_restore_snapshot
-from farmd.mirror.protocol.requests import Accept, Demote, GiveUp, MirrorRequest, Promote, ResyncRequest, Stop
+from farmd.mirror.protocol.requests import (
+    Accept,
+    Demote,
+    GiveUp,
+    MirrorRequest,
+    Promote,
+    ResyncRequest,
+    Stop,
+    VerifyRequest,
+)
 from farmd.mirror.protocol.state import MirrorPhase
 from farmd.model.mirror.agent_status import PromotionAdvice
 from farmd.model.mirror.generation import BLANK, Generation
@@ -88,6 +98,9 @@ class AgentCalls:
             case RunVerb(verb, body):
                 until_s = math.inf if body.by_itself else time.monotonic() + REQUEST_S
                 return call.reply(await self._carry_out(verb, body, until_s))
+            case CheckVerb(verb, body):
+                await self._check(verb, body)
+                return call.reply(bool(body.give_up and self._warning_of_giving_up()))
             case PauseReplica():
                 await self._agent.secondary.pause(call.ms)
                 return {}
@@ -130,6 +143,29 @@ class AgentCalls:
         with contextlib.suppress(FarmError):  # If the swap is refused, the peer asks again.
             # `force` waits only briefly for programs. With `lossless` the swap is still refused while the disk hangs.
             await self._carry_out("swap", VerbOptions(force=force, lossless=True))
+
+    async def _check(self, verb: str, body: VerbOptions) -> None:
+        """Raise the FarmError that `_carry_out` would raise, as far as that is known beforehand. Change nothing."""
+        agent, register = self._agent, None
+        if verb in ("swap", "verify", "diff"):
+            await agent.primary.refuse_if_moved()
+        if verb in ("verify", "diff"):
+            agent.comparisons.refuse_to_begin(PassMode[verb.upper()], connected=agent.peer.control is not None)
+        if verb == "resync" and body.rate_bytes_s is not None:
+            _refuse_bad_rate(body.rate_bytes_s)
+            return
+        if verb in _WITHOUT_CORE:
+            return
+        request = VerifyRequest(bool(body.repair)) if verb == "verify" else self._request_for(verb, body)
+        await self._refuse_request(verb, body, request, time.monotonic() + REQUEST_S)
+        if isinstance(request, Promote):
+            request = await self._check_promotion(request, force=bool(body.force))
+            if request.accept is Accept.STALE and request.has_snapshot:  # The replica would be whole by then.
+                request = replace(request, accept=Accept.INCONSISTENT)
+            register = await agent.failover.read()
+            await self._wait_for_other_promotion(request)
+        if (refusal := agent.core.foreseen_refusal(request, register)) is not None:
+            raise await self._with_last_write(refusal)
 
     async def _carry_out(self, verb: str, body: VerbOptions, until_s: float = math.inf) -> Message:
         """Carry out the mirror command `verb` with the options `body`, and return its answer. Raises FarmError.
@@ -186,23 +222,13 @@ class AgentCalls:
         the monotonic time `until_s`, the caller is gone: TimedOut is raised, and the request is not made.
         """
         agent, request = self._agent, self._request_for(verb, body)
+        await self._refuse_request(verb, body, request, until_s)
         if isinstance(request, Demote | Stop):
-            await self._refuse_if_nobody_would_serve(verb, body)
-            if agent.hanging_disk and agent.primary.data_path_pid and not request.force:
-                raise WAITS_FOR_DISK.error(verb=verb, cause=agent.hanging_disk)
-            if not body.force:
-                await asyncio.to_thread(self._refuse_if_in_use, verb, until_s)
             agent.primary.idle_wait_s = FORCED_IDLE_WAIT_S if body.force else IDLE_WAIT_S
         if isinstance(request, Promote):
             request = await self._prepare_promotion(request, force=bool(body.force))
-            # farmd tries a module's refused promotion again and again. A person's request must not fail for that.
-            for _ in range(round(_CLAIM_S / _POLL_S) if request.by_person else 0):
-                if agent.core.phase is not MirrorPhase.CLAIMING:
-                    break
-                await asyncio.sleep(_POLL_S)
+            await self._wait_for_other_promotion(request)
         was_primary, served = agent.core.phase is MirrorPhase.PRIMARY, bool(agent.primary.data_path_pid)
-        if isinstance(request, ResyncRequest) and was_primary and (cause := why_shut_down(agent.config, agent.folder)):
-            raise REPLICA_UNREADABLE.error(verb=verb, cause=cause)
         if time.monotonic() > until_s:
             raise PREPARATION_TIMED_OUT.error(verb=verb, within_s=REQUEST_S)
         done = _GIVEN_UP + self._warning_of_giving_up() if isinstance(request, GiveUp) else _DONE[verb]
@@ -221,7 +247,27 @@ class AgentCalls:
             return {"text": f"this node is primary already: {agent.core.status().why}"}
         return {"text": done}
 
-    async def _with_last_write(self, refusal: Refused) -> FarmError:
+    async def _refuse_request(self, verb: str, body: VerbOptions, request: MirrorRequest, until_s: float) -> None:
+        """Raise FarmError if something that the state machine cannot see forbids a resignation or a resync."""
+        agent = self._agent
+        if isinstance(request, Demote | Stop):
+            await self._refuse_if_nobody_would_serve(verb, body)
+            if agent.hanging_disk and agent.primary.data_path_pid and not request.force:
+                raise WAITS_FOR_DISK.error(verb=verb, cause=agent.hanging_disk)
+            if not body.force:
+                await asyncio.to_thread(self._refuse_if_in_use, verb, until_s)
+        is_resync = isinstance(request, ResyncRequest) and agent.core.phase is MirrorPhase.PRIMARY
+        if is_resync and (cause := why_shut_down(agent.config, agent.folder)):
+            raise REPLICA_UNREADABLE.error(verb=verb, cause=cause)
+
+    async def _wait_for_other_promotion(self, request: Promote) -> None:
+        # farmd tries a module's refused promotion again and again. A person's request must not fail for that.
+        for _ in range(round(_CLAIM_S / _POLL_S) if request.by_person else 0):
+            if self._agent.core.phase is not MirrorPhase.CLAIMING:
+                break
+            await asyncio.sleep(_POLL_S)
+
+    async def _with_last_write(self, refusal: FarmError) -> FarmError:
         """Return `refusal`, with the time of this replica's last write added if it says that the replica is stale.
 
         Generations do not tell how much is lost. The time is left out if the search for it fails, or takes over
@@ -266,14 +312,32 @@ class AgentCalls:
         """Check that this node may be promoted, prepare its replica, and return `request` for the state machine.
 
         A first promotion in image mode moves the files into the image, and one that accepts a stale replica restores
-        its snapshot. `force` allows an empty replica as the first content. The result says whether a snapshot exists,
-        and whether a verify doubts this replica. Raises FarmError.
+        its snapshot. Raises FarmError.
+        """
+        request = await self._check_promotion(request, force=force)
+        if self._agent.config.image_bytes and self._is_first(request):
+            await self._pack()
+        if request.accept is Accept.STALE and request.has_snapshot:
+            await self._agent.restore_snapshot()
+        return request
+
+    def _is_first(self, request: Promote) -> bool:
+        """Return whether the promotion `request` makes this node's files the mirror's first content."""
+        agent = self._agent
+        return agent.core.record.is_blank and request.accept is not Accept.NOTHING and not agent.secondary.receiving
+
+    async def _check_promotion(self, request: Promote, *, force: bool) -> Promote:
+        """Raise FarmError if something that the state machine cannot see forbids the promotion `request`.
+
+        `force` allows an empty replica as the first content. The result says whether a snapshot exists, and whether a
+        verify doubts this replica.
         """
         agent = self._agent
         if (silence := agent.questions.error_while_claiming()) is not None:
             raise silence
         await agent.primary.keep_guarded()
-        if request.by_person and request.accept is Accept.NOTHING:
+        needs_peers_word = agent.config.arbiter == "operator" and not request.is_peer_off
+        if request.by_person and (request.accept is Accept.NOTHING or needs_peers_word):
             await self._wait_for_first_hello()
         await self._wait_for_peer_or_its_loss()
         peer_is_primary = agent.peer.hello is not None and agent.peer.hello.primary  # Then the core refuses.
@@ -285,18 +349,12 @@ class AgentCalls:
         is_peer_blank = agent.peer.hello is not None and agent.peer.hello.generation == BLANK
         if request.accept >= Accept.STALE and agent.core.phase is MirrorPhase.WAITING and not is_peer_blank:
             await agent.failover.refuse_if_arbiter_is_silent()
-        is_first = agent.core.record.is_blank and request.accept is not Accept.NOTHING and not agent.secondary.receiving
-        if is_first and not force:
+        if self._is_first(request) and not force:
             await agent.failover.refuse_empty_content()
-        if agent.config.image_bytes and is_first:
-            await self._pack()
         if agent.core.record.is_mixed:
             await agent.snapshot.check()
         differs = agent.resync.last_verify.doubts_this_replica(agent.core.record.history)
-        request = replace(request, has_snapshot=may_restore_snapshot(agent), differs=differs)
-        if request.accept is Accept.STALE and request.has_snapshot:
-            await agent.restore_snapshot()
-        return request
+        return replace(request, has_snapshot=may_restore_snapshot(agent), differs=differs)
 
     async def _pack(self) -> None:
         """Move this node's files into the image. Raises FarmError; after TimedOut the work goes on."""
@@ -342,12 +400,11 @@ class AgentCalls:
                 async with asyncio.timeout(REQUEST_S / 2):
                     await control.wait_for_message()
 
-    async def _limit(self, rate_bytes_s: object) -> Message:
+    async def _limit(self, rate_bytes_s: int) -> Message:
         """Limit resyncs from this node to `rate_bytes_s` (0: no limit), and return the answer.
         Raises for a bad rate.
         """
-        if type(rate_bytes_s) is not int or not 0 <= rate_bytes_s < 1 << 40:
-            raise NOT_A_RATE.error(rate_bytes_s=repr(rate_bytes_s))
+        _refuse_bad_rate(rate_bytes_s)
         await self._agent.resync.limit(rate_bytes_s)
         limit = f"sends at most {rate_bytes_s / 1e6:,.1f} MB/s" if rate_bytes_s else "has no limit"
         return {"text": f"from now on a resync from this node {limit}"}
@@ -360,7 +417,7 @@ class AgentCalls:
                 if word not in Accept.__members__:
                     known = ", ".join(choice.word for choice in Accept)
                     raise NOT_A_LOSS.error(word=repr(word.lower()), known=known)
-                return Promote(Accept[word], by_person=not body.by_itself)
+                return Promote(Accept[word], by_person=not body.by_itself, is_peer_off=body.is_peer_off)
             case "demote" | "swap" | "stop":
                 force = bool(body.force) and not body.lossless
                 return Stop(force) if verb == "stop" else Demote(verb == "swap", force)
@@ -378,8 +435,15 @@ class AgentCalls:
             raise DIRECTORY_IN_USE.error(verb=verb, cause=cause)
 
 
+def _refuse_bad_rate(rate_bytes_s: object) -> None:
+    if type(rate_bytes_s) is not int or not 0 <= rate_bytes_s < 1 << 40:
+        raise NOT_A_RATE.error(rate_bytes_s=repr(rate_bytes_s))
+
+
 _HANDOVER_REQUESTS = {"ask": AskHandover(), "ask-if-idle": AskHandoverIfIdle()}
 """For each of these requests, the message that asks the peer to hand over."""
+_WITHOUT_CORE = ("diff", "peer-gone", "application-ended", "check-swap", "check-change", *_HANDOVER_REQUESTS)
+"""The commands that give the state machine no request."""
 _MAY_LACK = "as after a crash, the last writes may be missing, except those that the mirror's `ack` mode promises"
 _GIVEN_UP = "this replica is given up; the other node overwrites it as soon as that node is primary"
 _WAS_LAST = (

@@ -18,7 +18,7 @@ nodes and the arbiter run, one node can be promoted, if need be with `--accept`.
 keep their order, `Done` arrives after the data, and messages of an earlier connection are ignored. The network
 may fail in any way, nodes may crash at any time, and each may wrongly believe that the other is dead. With
 `--arbiter operator` there is no shared register: each node keeps its own. The guarantees then hold only
-if the administrator promotes the right node.
+if the administrator who vouches for a silent peer is right (rule 12).
 
 **Rules.**
 
@@ -53,6 +53,8 @@ if the administrator promotes the right node.
     node whose mark is lower than the peer remembers is restored, as in rule 10. If it is lower than the register
     remembers, its claim is denied. The last mark may not have left the node. So after a boot, farmd's own request to
     promote also needs the peer's word, unless a shared register exists, and this node had resigned or served alone.
+12. *Silent peer.* Without a shared register, only the peer's `Hello` shows that it is not primary. Without that, a
+    promotion needs `--accept second-primary`. farmd may restart a primary that has served alone.
 
 **Why it is safe.** Say node A acknowledges alone in generation 5. The arbiter granted its claim from 4 to 5, so the
 register is at 5 or later. Node B has 4, or an older or half-synced replica. So B cannot become primary (rule 2) until A
@@ -66,6 +68,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 
+from farmd.base.errors import FarmError
 from farmd.base.phrases import counted
 from farmd.mirror.protocol import claims, execution, marks, resigning, source, tally, target
 from farmd.mirror.protocol.acks import AckGate
@@ -103,9 +106,10 @@ from farmd.mirror.protocol.handshake import HandshakeResult, shake_hands
 from farmd.mirror.protocol.messages import BecomeTarget, Consistent, Done, Hello, MirrorMessage, Resigned, TargetReady
 from farmd.mirror.protocol.record import MirrorRecord, NodeMarks
 from farmd.mirror.protocol.refusals import half_synced, listed, wrong_role
-from farmd.mirror.protocol.requests import Accept
+from farmd.mirror.protocol.requests import Accept, MirrorRequest
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorSettings, MirrorState, PeerSync
 from farmd.mirror.protocol.status import MirrorStatus, status_of
+from farmd.model.mirror.arbiter import Register
 from farmd.model.mirror.generation import knows
 from farmd.model.runtime.events import MirrorEventType
 
@@ -214,6 +218,10 @@ class MirrorCore:
     def status(self, *, has_snapshot: bool = False) -> MirrorStatus:
         """Return the node's current status. `has_snapshot` says that a half-synced replica could be restored."""
         return status_of(self._state, has_snapshot=has_snapshot)
+
+    def foreseen_refusal(self, request: MirrorRequest, register: Register | None = None) -> FarmError | None:
+        """Return the error with which `request` would be refused, or None. `register` is a shared arbiter's value."""
+        return execution.foreseen_refusal(self._state, request, register)
 
     @property
     def phase(self) -> MirrorPhase:

@@ -7,9 +7,11 @@ request to resign (see `resigning`).
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from farmd.base.errors import FarmError
 from farmd.mirror.protocol import claims, refusals, resigning, source
-from farmd.mirror.protocol.commands import Verify
+from farmd.mirror.protocol.commands import RequestRefused, Verify
 from farmd.mirror.protocol.requests import (
     Accept,
     Demote,
@@ -21,7 +23,7 @@ from farmd.mirror.protocol.requests import (
     VerifyRequest,
 )
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
-from farmd.model.mirror.arbiter import ClaimReason, Register
+from farmd.model.mirror.arbiter import ClaimReason, Register, decide
 from farmd.model.mirror.generation import BLANK
 
 
@@ -40,6 +42,21 @@ def on_request(state: MirrorState, now_ns: int, request: MirrorRequest) -> None:
             _give_up(state, request)
 
 
+def foreseen_refusal(state: MirrorState, request: MirrorRequest, register: Register | None) -> FarmError | None:
+    """Return the error with which `request` would be refused now, or None. `state` stays as it is.
+
+    `register` is what a shared arbiter holds, if that is known.
+    """
+    trial = replace(state, out=[], draw_tag=lambda: 1)
+    on_request(trial, 0, request)
+    claim = trial.record.claim
+    # A blank replica must really be denied before `--accept stale` may overrule the register.
+    if trial.promotion is request and claim is not None and register is not None and state.record.generation != BLANK:
+        claims.on_answer(trial, 0, claim, decide(register, claim, state.settings.me, state.marks.own))
+    refused = (command for command in trial.out if isinstance(command, RequestRefused))
+    return next((command.error for command in refused if command.request is request), None)
+
+
 # ---- promote ----
 
 
@@ -48,7 +65,7 @@ def _promote(state: MirrorState, now_ns: int, request: Promote) -> None:
 
     On a node that is primary already, the request succeeds at once.
     """
-    error = _promotion_refusal(state, request)
+    error = _promotion_refusal(state, request) or _refusal_of_second_primary(state, request)
     if error is not None:
         state.refuse(request, error)
         return
@@ -123,6 +140,17 @@ def _promotion_refusal(state: MirrorState, request: Promote) -> FarmError | None
         return None
     refusal = _refusal_by_own_register(state) if state.settings.by_operator else None
     return refusal or (refusals.differs(state) if request.differs else _refusal_for_peers_files(state, request))
+
+
+def _refusal_of_second_primary(state: MirrorState, request: Promote) -> FarmError | None:
+    """Return an error if the peer may be primary, and the promotion would not end that (rule 12 in `core`)."""
+    if state.is_primary or request.is_peer_off or not state.settings.by_operator:
+        return None
+    if state.peer_hello is not None and not state.peer_hello.primary:
+        return None
+    # The peer is stale, so whoever has promoted it since has accepted the risk.
+    is_restart = not request.by_person and state.served_last and state.record.peer_stale
+    return None if is_restart else refusals.second_primary(state)
 
 
 def _refusal_for_blank_replica(state: MirrorState, request: Promote) -> FarmError | None:

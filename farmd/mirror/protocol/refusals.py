@@ -21,7 +21,9 @@ from farmd.findings.catalogue.roles import (
     PEER_HAS_DATA,
     PEER_HAS_UNMIRRORED_WRITES,
     PEER_IS_PRIMARY,
+    PEER_MAY_BE_PRIMARY,
     PEER_MAY_HAVE_SERVED,
+    PEER_STAYS_PRIMARY,
     PROMOTION_DISK_HANGS,
     REPLICA_DIFFERS,
     REPLICA_HALF_SYNCED,
@@ -38,7 +40,7 @@ from farmd.findings.catalogue.roles import (
 )
 from farmd.mirror.protocol.requests import Accept, Promote
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
-from farmd.model.mirror.arbiter import Register
+from farmd.model.mirror.arbiter import SECOND_PRIMARY, Register
 from farmd.model.mirror.generation import BLANK, History
 
 ONLY_IF_LATEST = "Only if they hold your latest data (a newly installed database has new dates, but no data)"
@@ -279,6 +281,12 @@ def peer_serves(state: MirrorState) -> FarmError:
             "lacks."
         )
     return PEER_IS_PRIMARY.error(peer=peer, remedy=step)
+
+
+def second_primary(state: MirrorState) -> FarmError:
+    """Return the refusal of a promotion because the peer may be primary, and no shared register would end that."""
+    kind = PEER_MAY_BE_PRIMARY if state.peer_hello is None else PEER_STAYS_PRIMARY
+    return kind.error(peer=state.peer_name, accept=SECOND_PRIMARY)
 
 
 def disk_hangs(state: MirrorState) -> FarmError:

@@ -36,6 +36,8 @@ class Promote:
     """A verify has found that this replica differs from the last primary's. `Accept.STALE` overrules that."""
     by_person: bool = True
     """False: farmd gave this request by itself, to start a module. See `execution._refusal_for_peers_files`."""
+    is_peer_off: bool = False
+    """Somebody vouches that the peer is not primary, or accepts a second one. No `accept` includes this."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,6 +20,11 @@ from enum import StrEnum
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.mirror.generation import BLANK, Generation
 
+SECOND_PRIMARY = "second-primary"
+"""The code of the risk that two nodes write to their replicas of one mirror."""
+NEWER_REPLICA = "newer-replica"
+"""The code of the risk that the replica which is given up is the newer one."""
+
 _FILE = struct.Struct("<8sH2xIQQQB3xI16s")
 """Magic, version, the holder's mark, epoch, tag, moves, holder, the standby's mark, the mirror's identity.
 

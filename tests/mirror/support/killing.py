@@ -166,7 +166,7 @@ class Killing:
         self._database.crash()
 
     def _begin(self) -> None:
-        self._primary.ctl("promote", "--accept", "first")
+        self._primary.ctl("promote", "--accept", "first", "--yes")
         self._primary.wait_in_sync()
         self._database.create(self._primary.data)
         self._database.start(self._primary.data)

@@ -538,7 +538,7 @@ def mutated(folder: Path, lines: str) -> Iterator[None]:
 
 def begin(nodes: TwoNodes) -> tuple[MirrorNode, MirrorNode]:
     """Promote the first node, and wait until both replicas are equal. Returns the primary and the secondary."""
-    nodes.one.ctl("promote", "--accept", "first")
+    nodes.one.ctl("promote", "--accept", "first", "--yes")
     nodes.one.wait_in_sync()
     nodes.two.wait_in_sync()
     return nodes.nodes
@@ -547,8 +547,8 @@ def begin(nodes: TwoNodes) -> tuple[MirrorNode, MirrorNode]:
 def fail_over(primary: MirrorNode, secondary: MirrorNode) -> None:
     """Kill the primary, and promote the secondary when it has noticed that."""
     primary.kill()
-    secondary.wait("alone", lambda status: not status["peer"]["connected"])
-    secondary.ctl("promote")
+    status = secondary.wait("alone", lambda status: not status["peer"]["connected"])
+    secondary.ctl("promote", *(("--accept", "second-primary") if status["arbiter"] == "operator" else ()))
 
 
 def equal(nodes: TwoNodes, primary: MirrorNode | None = None) -> None:

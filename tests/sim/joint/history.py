@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 
 from farmd.cluster.protocol.values.requests import Drain, Ready
+from farmd.mirror.connection.agent_calls import VerbOptions
 from farmd.mirror.protocol.state import MirrorPhase
 from farmd.model.cluster.nodes import NodeId
 from tests.sim.joint.server import STORE, JointWorld, Server, Third
@@ -64,7 +65,7 @@ class JointHistory:
         for server in self.world.servers:
             server.power_on()
         self.until(lambda: first.replica.phase is MirrorPhase.WAITING, "the mirror does not start", 5)
-        first.order(lambda daemon: daemon.module.promote("first"))
+        first.order(lambda daemon: daemon.module.promote(VerbOptions("first")))
         self.settle()
 
     def settle(self) -> None:

@@ -376,6 +376,8 @@ class World:
 
     def order(self, host: Host, order: MirrorRequest) -> None:
         """The administrator gives an order, unless it is an unwise promotion."""
+        if isinstance(order, Promote):
+            order = replace(order, is_peer_off=True)  # `unwise` has made sure of that.
         if isinstance(order, Promote) and host.was_restored:
             order = replace(order, by_person=False)
         if host.core is not None and not (isinstance(order, Promote) and self.unwise(host)):

@@ -23,5 +23,5 @@ def begin_mirror(lab: Lab, directory: str) -> None:
     must(lab, "node2", *create, "--number", "2", "--listen", second, "--peer", first, *found[0].split())
     for node in PAIR:
         must(lab, node, "farmctl", "mirror", "start", "db")
-    must(lab, "node1", "farmctl", "node", "promote", "db", "--accept", "first")
+    must(lab, "node1", "farmctl", "node", "promote", "db", "--accept", "first", "--yes")
     wait_for(lab, "node1", "farmctl", "status", "db", "--check")

@@ -81,12 +81,8 @@ class Comparisons:
         differs on the peer. Raises PeerError if the peer is not `connected`, and Refused if a comparison or resync
         runs, or this node may not verify.
         """
-        if not connected:
-            raise PEER_NOT_CONNECTED.error(command=what.name.lower())
+        self.refuse_to_begin(what, connected=connected)
         before = self.job
-        running = self._resync.running or (before if before is not None and before.state == "running" else None)
-        if running is not None:
-            raise COMPARISON_RUNNING.error(command=what.name.lower(), running=running.what)
         job = self.job = Job(what.name.lower(), (before.number if before else 0) + 1)
         if what is PassMode.DIFF:
             self._tasks.start(self._run_job(job, self._diff()))
@@ -98,6 +94,14 @@ class Comparisons:
             self.job, self._requested = before, None
             raise
         return job
+
+    def refuse_to_begin(self, what: PassMode, *, connected: bool) -> None:
+        """Raise PeerError if the peer is not `connected`, and Refused if a comparison or resync runs."""
+        if not connected:
+            raise PEER_NOT_CONNECTED.error(command=what.name.lower())
+        running = self._resync.running or (self.job if self.job is not None and self.job.state == "running" else None)
+        if running is not None:
+            raise COMPARISON_RUNNING.error(command=what.name.lower(), running=running.what)
 
     async def _run_job(self, job: Job, work: Coroutine[Any, Any, dict[str, Any]]) -> None:
         """Await the comparison `work`, and store its result or error in `job`."""

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -22,6 +23,8 @@ from tests.unit.fake_farmd import FakeFarmd
 from tests.unit.waiting import in_background
 
 PAUSE_MS = 250
+
+YES = b'{"yes": true}'
 
 
 class ClusterOfThree:
@@ -82,8 +85,10 @@ async def test_a_drill_goes_there_and_back_and_tells_both_pauses(tmp_path: Path)
     app = server.build(FakeFarmd(tmp_path / "farmd"), desk.routes)
 
     async with asyncio.timeout(30):
-        assert (await send(app, "POST", "/v1/drills/db", {}))[0] == 200
-        assert (await send(app, "POST", "/v1/drills/db", {}))[0] == 409  # One at a time.
+        refusal = json.loads((await send(app, "POST", "/v1/drills/db", {}))[2])
+        assert refusal["data"]["finding"] == "consent-needed"
+        assert (await send(app, "POST", "/v1/drills/db", {}, YES))[0] == 200
+        assert (await send(app, "POST", "/v1/drills/db", {}, YES))[0] == 409  # One at a time.
         async with in_background(desk.run()):
             assert await told.get() == ("module.drilled", {"module": "db", "pauses_ms": [PAUSE_MS, PAUSE_MS]})
 
@@ -92,10 +97,10 @@ async def test_a_drill_goes_there_and_back_and_tells_both_pauses(tmp_path: Path)
         assert last["text"].endswith(f"clients waited {PAUSE_MS} ms and {PAUSE_MS} ms for an answer at 192.0.2.1:5432")
 
         cluster.is_well = False
-        assert (await send(app, "POST", "/v1/drills/db", {}))[0] == 409  # PRIM (Ready), but it crashes.
+        assert (await send(app, "POST", "/v1/drills/db", {}, YES))[0] == 409  # PRIM (Ready), but it crashes.
 
         cluster.is_well, cluster.states["node2"] = True, "WAIT"
-        assert (await send(app, "POST", "/v1/drills/db", {}))[0] == 409  # Nobody could take over.
+        assert (await send(app, "POST", "/v1/drills/db", {}, YES))[0] == 409  # Nobody could take over.
     assert cluster.swapped == ["node1", "node2"]
 
 
@@ -108,7 +113,9 @@ async def test_no_drill_passes_with_data_outside_the_mirror(tmp_path: Path, stan
     drills = Drills(cluster, lambda kind, text, _=None: events.append((kind, text)), tmp_path / "drills.json")
     app = server.build(FakeFarmd(tmp_path / "farmd"), drills.routes)
 
-    await send(app, "POST", "/v1/drills/db", {"content-type": "application/json"}, b'{"standby": true}' * standby)
+    await send(
+        app, "POST", "/v1/drills/db", {"content-type": "application/json"}, b'{"standby": true}' if standby else YES
+    )
     await drills.step()
 
     ((kind, text),) = events
@@ -158,7 +165,7 @@ def failure(cluster: ClusterOfThree, tmp_path: Path) -> str:
     desk = Drills(cluster, lambda kind, text, _=None: told.put_nowait((kind, text)), tmp_path / "drills.json")  # type: ignore[arg-type]
 
     async def story() -> tuple[str, str]:
-        await send(server.build(FakeFarmd(tmp_path / "farmd"), desk.routes), "POST", "/v1/drills/db", {})
+        await send(server.build(FakeFarmd(tmp_path / "farmd"), desk.routes), "POST", "/v1/drills/db", {}, YES)
         async with in_background(desk.run()):
             return await told.get()
 

@@ -16,6 +16,7 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from starlette.applications import Starlette
@@ -35,10 +36,13 @@ from farmd.daemon.admin import sessions
 from farmd.daemon.admin.sessions import Sessions
 from farmd.daemon.api import server as api
 from farmd.daemon.membership.join import ClusterAdmission
+from farmd.daemon.mirrors.promotion import named_loss, weigh_promotion
 from farmd.daemon.modules import routes
+from farmd.daemon.runtime.change_route import Prepared
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.accounts import USERS_UNREADABLE
+from farmd.mirror.connection.agent_calls import VerbOptions
 from farmd.model.runtime.callers import AccessRole, Caller
 from tests.raising import raises_kind
 from tests.support.web.access import farm_web
@@ -223,9 +227,14 @@ async def test_only_an_admin_gives_up_data(tmp_path: Path) -> None:
     given_up: list[str] = []
 
     class Desk:
-        async def command(self, name: str, verb: str, cause: str, accept: str, *, force: bool) -> dict[str, Any]:
-            given_up.append(accept)
-            return {"accepted": True, "text": verb}
+        async def prepare(self, name: str, verb: str, cause: str, accept: Sequence[str], *, force: bool) -> Prepared:
+            promotion = await weigh_promotion(AsyncMock(), VerbOptions(named_loss(accept)))
+
+            async def run() -> dict[str, Any]:
+                given_up.append(promotion.options.accept or "")
+                return {"accepted": True, "text": verb}
+
+            return Prepared(promotion.plan(name, "node1"), run)
 
     known = Authenticator(KeyRing.new())
     headers = {}

@@ -152,17 +152,17 @@ def test_who_stops_a_modules_mirror_is_told_that_it_starts_again(mirrors, tmp_pa
     save(tmp_path / "m", MirrorConfig("m", "0" * 32, 1, (Directory("/srv"),), "192.0.2.1:7800", "192.0.2.2:7800"))
     if has_module:
         mirrors.subscribe("m", MirrorsModule(("node1", "node2")))
-    mirrors._processes["m"] = AsyncMock(ask=AsyncMock(return_value={"data": {"text": "stopped"}}))
+    mirrors._processes["m"] = AsyncMock(ask=AsyncMock(side_effect=[{"data": False}, {"data": {"text": "stopped"}}]))
     scope = {"type": "http", "headers": [], "path_params": {"name": "m", "verb": "stop"}}
     request = Request(scope, AsyncMock(return_value={"type": "http.request", "body": b"{}"}))
 
-    text = asyncio.run(mirrors._post_command(request))["text"]
+    text = asyncio.run(mirrors.routes[-1].call(request))["text"]
 
     assert ("starts it again" in text, "`farmctl module stop m`" in text) == (has_module, has_module)
     request = Request(scope | {"path_params": {"name": "m", "verb": "promote"}}, request.receive)
     if has_module:
         with raises_kind(MIRROR_HAS_MODULE, mirror="m"):
-            asyncio.run(mirrors._post_command(request))
+            asyncio.run(mirrors.routes[-1].call(request))
 
 
 def test_a_signal_is_told_only_when_farmd_has_started_the_agent_again(tmp_path: Path) -> None:

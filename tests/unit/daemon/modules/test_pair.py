@@ -20,6 +20,7 @@ from farmd.client import Answer
 from farmd.config.mirror.reader import WANTED, Directory, MirrorConfig, save
 from farmd.config.module.values import ModuleRule
 from farmd.daemon.mirrors.manager import Mirrors, MirrorsModule
+from farmd.daemon.mirrors.promotion import Promotion
 from farmd.daemon.modules import routes
 from farmd.daemon.modules.manager import ModuleManager
 from farmd.daemon.modules.mirror_starter import MirrorStarter
@@ -44,6 +45,7 @@ from farmd.findings.catalogue.module_commands import (
 )
 from farmd.findings.catalogue.modules import STANDBY_PORT_TAKEN
 from farmd.host.net.sockets import Connection, SocketState
+from farmd.mirror.connection.agent_calls import VerbOptions
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.cluster.unavailability import Unavailability
 from farmd.model.cluster.view import weights_table
@@ -465,10 +467,10 @@ def test_only_module_add_begins_with_an_empty_replica_unasked(tmp_path: Path) ->
     mirrors.status.return_value = STATUS
     module = module_with(mirrors, keeper, AsyncMock(), AsyncMock())
 
-    asyncio.run(module.promote("first"))
+    asyncio.run(module.promote(VerbOptions("first")))
     asyncio.run(module._promote_first(is_image=False))
 
-    assert [call.args[2].force for call in mirrors.command.call_args_list] == [False, True]
+    assert [call.args[2].force for call in mirrors.command.call_args_list] == [None, True]
 
 
 async def test_a_swap_to_a_server_that_is_off_says_so() -> None:
@@ -592,7 +594,7 @@ def test_a_node_that_asks_for_a_handover_gives_a_cause_so_that_it_is_no_order() 
     host = ModuleManager(
         farms.config(), AsyncMock(), MagicMock(), MagicMock(), daemon, AsyncMock(), None, Path(), MagicMock()
     )
-    host.supervisors, host._pairs = {"heavy": keeper}, {"heavy": AsyncMock()}
+    host.supervisors, host._pairs = {"heavy": keeper}, {"heavy": MagicMock(prepare_swap=AsyncMock(return_value=list))}
 
     asyncio.run(host.command("heavy", "swap", nodes.call.call_args.args[3]["cause"]))
 
@@ -638,6 +640,7 @@ def test_a_swap_is_refused_only_while_the_standby_could_not_serve(monkeypatch: p
 
 def test_prim_is_refused_while_the_module_is_stopped() -> None:
     keeper, pair = MagicMock(), AsyncMock()
+    pair.weigh_promotion.return_value = Promotion(VerbOptions(), ())
     host = ModuleManager(
         farms.config(), AsyncMock(), MagicMock(), MagicMock(), MagicMock(), AsyncMock(), None, Path(), MagicMock()
     )

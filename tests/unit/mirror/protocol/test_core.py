@@ -229,9 +229,9 @@ def test_a_primary_with_a_failed_disk_never_advises_to_pass_over_the_peers_snaps
 
 def test_without_a_third_machine_a_node_is_promoted_only_if_it_knows_what_the_peer_did() -> None:
     alone = replace(SETTINGS, by_operator=True)
-    order = Requested(Promote())
+    order = Requested(Promote(is_peer_off=True))
     _assert_refused(_node(settings=alone).handle(0, order), PEER_MAY_HAVE_SERVED)
-    assert ClaimRegister in _kinds(_node(settings=alone).handle(0, Requested(Promote(Accept.STALE))))
+    assert ClaimRegister in _kinds(_node(settings=alone).handle(0, Requested(Promote(Accept.STALE, is_peer_off=True))))
     assert ClaimRegister in _kinds(_node(replace(RECORD, peer_stale=True), alone).handle(0, order)), (
         "the peer cannot have served"
     )
@@ -1067,7 +1067,7 @@ def test_a_node_that_has_seen_a_newer_replica_still_refuses_when_that_has_gone(n
     node.handle(0, PeerLost(1))
     assert "this replica is stale" in node.status().why
     assert "Start node 2" in _refusal(node.handle(0, Requested(Promote())))
-    assert _claim(node.handle(0, Requested(Promote(Accept.STALE))))
+    assert _claim(node.handle(0, Requested(Promote(Accept.STALE, is_peer_off=True))))
 
 
 @pytest.mark.parametrize(("generations", "newer"), [((G1, G2), None), ((G1,), "this")])

@@ -60,7 +60,7 @@ def test_a_stale_replica_does_not_overwrite_a_newer_one_whose_disk_failed_unless
         assert text.index("stale") < text.index("--accept inconsistent") < text.index("--accept stale")
     node.handle(0, PeerLost(1))
     _assert_refused(node.handle(0, Requested(Promote())), REPLICA_STALE)
-    assert _claim(node.handle(0, Requested(Promote(Accept.STALE))))
+    assert _claim(node.handle(0, Requested(Promote(Accept.STALE, is_peer_off=True))))
 
 
 def test_a_replica_whose_disk_failed_while_it_served_alone_says_that_only_it_has_the_last_writes() -> None:
