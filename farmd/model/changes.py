@@ -76,10 +76,13 @@ CHANGES = {
     # A module on one node
     "start": _at_once(_MODULE, "module start", verb="start"),
     "stop": _at_once(_MODULE, "module stop", verb="stop"),
+    "stop-force": _at_once(_MODULE, "module stop", verb="forcestop"),
     "restart": _at_once(_MODULE, "module restart", verb="restart"),
+    "restart-full": _at_once(_MODULE, "module restart", verb="stopstart"),
     "pause": _at_once(_MODULE, "module pause", verb="pause"),
     "resume": _at_once(_MODULE, "module resume", verb="resume"),
     "boot-auto": _at_once(_MODULE, "module boot", verb="boot-auto"),
+    "boot-on": _at_once(_MODULE, "module boot", verb="boot-on"),
     "boot-off": _at_once(_MODULE, "module boot", verb="boot-off"),
     "switchover": _at_once(_MODULE, "switchover", verb="switchover"),
     "promote": _at_once(_MODULE, "node promote", verb="promote"),
@@ -95,6 +98,7 @@ CHANGES = {
     "mirror-switchover": _at_once(_MIRROR, "switchover", verb="switchover"),
     "mirror-promote": _at_once(_MIRROR, "node promote", verb="promote"),
     "mirror-create": _at_once("POST /v1/mirrors", "mirror create"),
+    "mirror-cover": _in_farmctl("mirror cover"),
     # Settings, accounts and files
     "configure": _at_once("POST /v1/configuration", "apply", "rollback", "cluster confirm", "cluster tiebreaker"),
     "certificate": _at_once("POST /v1/certificate", "cluster certificate"),
