@@ -35,7 +35,9 @@ from farmd.daemon.mirrors.register_monitor import RegisterMonitor
 from farmd.daemon.mirrors.registers import Registers, prepare_mirror_keys
 from farmd.daemon.modules import routes as module_routes
 from farmd.daemon.modules.applications import ApplicationUnits
+from farmd.daemon.modules.everywhere import ModuleEverywhere
 from farmd.daemon.modules.fence import ApplicationFence
+from farmd.daemon.modules.giving_back import ServicesGivenBack
 from farmd.daemon.modules.libvirt_guests import LibvirtGuests
 from farmd.daemon.modules.manager import ModuleManager
 from farmd.daemon.modules.proxied_turn import ProxiedTurn
@@ -197,6 +199,9 @@ class LocalFarm:
         supervisors, holder = self._modules.supervisors, rolling.holder if rolling else lambda: ""
         daemon.add(ApplicationSecrets(config, engine, self._eligibility, nodes, supervisors, holder, emit))
         daemon.add(ApplicationUnits(config, emit))
+        daemon.add(ModuleEverywhere(config, nodes))
+        daemon.add(given_back := ServicesGivenBack(config, emit))
+        given_back.prepare()
         daemon.add(ComposeStacks(config, emit, private_ports.refuse_start))
         daemon.add(LibvirtGuests(config, self._modules, emit))
         gate = self._modules.prerequisites.sync_gate

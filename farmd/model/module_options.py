@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import TypedDict
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,3 +48,25 @@ class MirrorOptions:
     """The image's new size, such as `200G`."""
     other: str = ""
     """The new standby."""
+
+
+class KeptServicesData(TypedDict):
+    """kind KeptServices: what the removal of a module would leave running on the answering node."""
+
+    kept: dict[str, list[str]]
+    """By module, the units that would run on; for a mirror, if this node is its primary."""
+    down: list[str]
+    """Those of the units in the request that do not run."""
+    modules: list[str]
+    """The names of the cluster's modules, by the newest revision."""
+    farm_toml: str
+    """The path of this node's farm.toml."""
+
+
+class ModuleOrderedData(TypedDict):
+    """kind ModuleOrdered: the `nodes` that have got a command for a module, and those that could not be told."""
+
+    accepted: bool
+    text: str
+    nodes: list[str]
+    away: list[str]

@@ -15,22 +15,25 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
-from farmd.base.errors import BadRequest, ConfigError, FarmError, NotFound, Refused, writing
+from farmd.base.errors import BadRequest, ConfigError, FarmError, Refused, writing
 from farmd.base.files.durable import replace_file
 from farmd.base.net.codec import from_json, to_json
+from farmd.base.phrases import listed
 from farmd.config.module.values import ModuleConfig
 from farmd.findings.catalogue.cluster_folder import FOLDER_IS_ELSEWHERE, FOLDER_SPLITS_APPLICATION
 from farmd.findings.catalogue.operations import MODULE_DID_NOT_START
 from farmd.findings.catalogue.proxy import PROXY_PORT_TAKEN, PROXY_TARGET_SILENT
 from farmd.model.cluster.nodes import Role
 from farmd.model.module_options import ReadyOptions
+from farmd.model.plans import ChangePlan, PlanStep, Risk
 from farmd.operations import change
 from farmd.operations.clients import Clients
 from farmd.operations.cluster_folder import InForce
 from farmd.operations.module_change import require_started, wait_for_module
 from farmd.operations.module_condition import condition, fault_of, has_started
-from farmd.operations.module_remove import refuse_removal, remove_module
+from farmd.operations.module_remove import StoppedModules, remove_modules, start_again
 from farmd.operations.progress import Polls, Progress, Steps, done, ignoring_errors, is_restarting, retry
+from farmd.operations.removal_plan import PlannedRemoval, RemovalSurvey
 from farmd.operations.restore import rebuild
 from farmd.operations.runner import OperationKind, Run
 from farmd.operations.sync import sync
@@ -67,6 +70,8 @@ class FolderOrder:
     alone: bool = False
     restores: tuple[rebuild.FirstRestore, ...] = ()
     """The new mirror modules that begin with their newest backup."""
+    later_restores: tuple[str, ...] = ()
+    """The mirror modules in force that farmctl restores afterwards, each in an operation of its own."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,10 +83,11 @@ class SpooledFolder:
 
 
 @dataclass(slots=True)
-class ApplyState:
-    """The module whose removal was begun last. From then on, the folder is half applied."""
+class ApplyState(StoppedModules):
+    """From the first stop for a removal on, the folder is half applied."""
 
     removing: str = ""
+    """The module that release 7227c079 has stopped on all nodes."""
 
 
 def spool(order: FolderOrder, farm_toml: Path, state_dir: Path) -> SpooledFolder:
@@ -101,21 +107,19 @@ def apply_folder(run: Run[SpooledFolder, ApplyState]) -> Steps[None]:
     cluster, farm_toml = run.cluster.patient(ANSWER_S), Path(run.order.farm_toml)
     now = read_in_force(cluster, farm_toml)
     order = _unspool(now.config.state_dir, run.order.name)
-    if _stopped_module(run) not in order.removes:  # An earlier folder has stopped it.
-        yield from _start_again(run)
+    _forget_earlier_orders(now.config.state_dir, run.order.name)
+    if not set(_stopped_modules(run).stopped) <= set(order.removes):  # An earlier folder has stopped them.
+        yield from start_again(cluster, run.state)
     everything = (FARM_TOML, *order.changes)
     check_order(cluster, now, order)
     yield from rebuild.fetch_backups(cluster, _lacking_data(now, order, everything))
-    if removed := _modules_to_remove(now, order):
+    if _modules_to_remove(now, order):
         yield from _commit(cluster, now, order, parts := _parts_that_fit(cluster, now, order, everything))
         now = read_in_force(cluster, farm_toml)
         for module in (module for module in now.config.modules if module.name in parts and not module.has_one_owner):
             yield from _await_ready(cluster.on(order.publisher), module.name)
-        check_order(cluster, now, order)
-        for module in sorted(removed, key=lambda module: module.name != _stopped_module(run)):
-            run.state.removing = module.name
-            run.save()
-            yield from map(as_progress, remove_module(_node_with(cluster, now, module), farm_toml, module.name))
+        survey, removals = _examine_removals(cluster, now, order)
+        yield from remove_modules(cluster, survey, removals, run.state, run.save)
         now = read_in_force(cluster, farm_toml)
     yield from _commit(cluster, now, order, everything)
     yield from rebuild.finish(cluster, order.restores)
@@ -126,60 +130,111 @@ def apply_folder(run: Run[SpooledFolder, ApplyState]) -> Steps[None]:
     yield done("the folder is in force")
 
 
-def _stopped_module(run: Run[SpooledFolder, ApplyState]) -> str:
-    """Return the module that this operation, or the stopped one before it, may have stopped; "" if none."""
-    return run.state.removing or str(run.record.inherited.get("removing", ""))
+def _stopped_modules(run: Run[SpooledFolder, ApplyState]) -> ApplyState:
+    """Return the state of `run`, with what the stopped operation before it has left stopped."""
+    state = run.state
+    state.inherit(run.record.inherited)
+    if module := state.removing or run.record.inherited.get("removing"):
+        state.stopped[module] = [name for name, member in run.members().items() if member["role"] == Role.NODE]
+        state.removing = ""
+    return state
 
 
-def _start_again(run: Run[SpooledFolder, ApplyState]) -> Steps[None]:
-    """Start the module that was stopped for a removal which has not come, on each node that has it.
+def plan_folder(cluster: Clients, now: InForce, order: FolderOrder) -> ChangePlan:
+    """Return the plan for bringing the files `now` to `order`. Raises FarmError if that would be refused."""
+    steps: list[PlanStep] = []
+    risks: list[Risk] = []
+    if wanted_files(now, order, (FARM_TOML,)) != wanted_files(now, order):
+        steps.append(PlanStep("change-settings", "Change farm.toml on all nodes"))
+    present = {module.name for module in now.config.modules}
+    for name in order.changes:
+        verb = "change" if name in present else "add"
+        steps.append(PlanStep(f"{verb}-module", f"{verb.capitalize()} the module {name}"))
+    if _modules_to_remove(now, order):
+        survey, removals = _examine_removals(cluster, now, order)
+        removal_steps, risks = survey.plan(removals)
+        steps += removal_steps
+    if restored := [*(first.restore.module for first in order.restores), *order.later_restores]:
+        steps.append(PlanStep("restore", f"Restore {listed(restored)} from the newest backup"))
+        risks.append(Risk("restored", f"The data of {listed(restored)} are set aside for the newest backup"))
+    basis = f"revision {now.revision}: {' '.join((*order.changes, *order.removes, *restored))}"
+    return ChangePlan("Apply the folder", tuple(steps), tuple(risks), basis=basis)
 
-    Raises FarmError if a node is away, because the module may be stopped there.
-    """
-    failures = []
-    module = run.state.removing = _stopped_module(run)
-    for node, member in run.members().items():
-        try:
-            if module and member["role"] == Role.NODE:
-                despite_restarts(partial(run.cluster.on(node).client().order_module, module, "start"))
-                yield Progress("start", f"{node}: starts {module} again", node)
-        except FarmError as error:
-            failures += [] if isinstance(error, NotFound) else [error]
-    if failures:
-        raise failures[0]
-    run.state.removing = ""
+
+def _plan_spooled(cluster: Clients, spooled: SpooledFolder) -> ChangePlan:
+    cluster = cluster.patient(ANSWER_S)
+    now = read_in_force(cluster, Path(spooled.farm_toml))
+    return plan_folder(cluster, now, _unspool(now.config.state_dir, spooled.name))
 
 
 KIND = OperationKind(
-    SpooledFolder, ApplyState, apply_folder, what=lambda _: "apply of a folder", command="apply", undo=_start_again
+    SpooledFolder,
+    ApplyState,
+    apply_folder,
+    what=lambda _: "apply of a folder",
+    command="apply",
+    plan=_plan_spooled,
+    undo=lambda run: start_again(run.cluster, _stopped_modules(run)),
 )
 
 
+def _spooled_files(state_dir: Path) -> dict[str, Path]:
+    return {file.stem: file for file in (state_dir / _SPOOL).glob("*.json")}
+
+
 def _unspool(state_dir: Path, name: str) -> FolderOrder:
-    """Read the order that `spool` has stored as `name`, and delete earlier ones. Raises NotFound on another node."""
-    files = {file.stem: file for file in (state_dir / _SPOOL).glob("*.json")}
-    if (own := files.pop(name, None)) is None:
+    """Read the order that `spool` has stored as `name`. Raises NotFound on another node."""
+    if (own := _spooled_files(state_dir).get(name)) is None:
         raise FOLDER_IS_ELSEWHERE.error()
     with writing(own, "See `df`"):
-        for file in files.values():
-            file.unlink()
         return from_json(FolderOrder, json.loads(own.read_text()))
+
+
+def _forget_earlier_orders(state_dir: Path, name: str) -> None:
+    """Delete the orders that were spooled before `name`. Later ones may wait in line."""
+    files = _spooled_files(state_dir)
+    with suppress(OSError):
+        spooled_ns = files[name].stat().st_mtime_ns
+        for file in files.values():
+            if file.stat().st_mtime_ns < spooled_ns:
+                file.unlink()
 
 
 def check_order(cluster: Clients, now: InForce, order: FolderOrder) -> None:
     """Raise FarmError if a node would refuse the files that `order` makes of those in force, `now`, or a removal."""
-    removed = _modules_to_remove(now, order)
-    for module in removed:
-        refuse_removal(_node_with(cluster, now, module), module.name)
+    if _modules_to_remove(now, order):
+        _examine_removals(cluster, now, order)
+    else:
+        _check_files(cluster, now, order)
+
+
+def _examine_removals(cluster: Clients, now: InForce, order: FolderOrder) -> tuple[RemovalSurvey, list[PlannedRemoval]]:
+    """Check `order`, and return what its removals do. Raises FarmError."""
+    names = [module.name for module in _modules_to_remove(now, order)]
+    survey = despite_restarts(partial(RemovalSurvey, cluster))
+    removals = survey.examine(names)
+    in_the_way = _check_files(cluster, now, order)
+    return survey, survey.examine(names, stopped=in_the_way) if in_the_way else removals
+
+
+def _check_files(cluster: Clients, now: InForce, order: FolderOrder) -> list[str]:
+    """Raise FarmError if a node would refuse the files of `order`.
+
+    Return the removed modules whose services must not run on, because a new proxy needs their port.
+    """
     wanted = wanted_files(now, order, (FARM_TOML, *order.changes), order.removes)
     if wanted == wanted_files(now, order):
-        return
+        return []
     try:
         _compare(cluster, wanted, ask_all=not order.alone)
     except Refused as error:
-        stopped_units = {unit.removesuffix(".service") for module in removed for unit in module.services}
-        if not (PROXY_PORT_TAKEN.matches(error) and error.values["program"] in stopped_units):
+        program = error.values["program"] if PROXY_PORT_TAKEN.matches(error) else ""
+        removed = _modules_to_remove(now, order)
+        holders = [module.name for module in removed if {program, f"{program}.service"} & set(module.services)]
+        if not holders:
             raise
+        return holders
+    return []
 
 
 def wanted_files(
@@ -247,11 +302,6 @@ def _lacking_data(now: InForce, order: FolderOrder, parts: Collection[str]) -> l
     """Return the restores of `order` whose modules are among `parts`, and have no mirror in the files `now`."""
     new = set(parts) - {module.name for module in now.config.modules if module.pair}
     return [first for first in order.restores if first.restore.module in new]
-
-
-def _node_with(cluster: Clients, now: InForce, module: ModuleConfig) -> Clients:
-    """Return the clients of a node that has `module`: this one, unless it is a mirror on two others."""
-    return cluster.on(module.pair.nodes[0]) if module.pair and now.config.me.name not in module.pair.nodes else cluster
 
 
 def _parts_that_fit(cluster: Clients, now: InForce, order: FolderOrder, parts: Sequence[str]) -> Sequence[str]:

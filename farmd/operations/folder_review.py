@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The part of `farmctl apply DIR` that needs the person: reads the folder, has all of it checked, and asks."""
+"""The part of `farmctl apply DIR` that needs the person: reads the folder, and has all of it checked."""
 
 from __future__ import annotations
 
@@ -12,12 +12,14 @@ from typing import TypeVar
 
 from farmd.base.envelope import envelope
 from farmd.base.errors import FarmError
+from farmd.base.net.codec import to_json
 from farmd.base.phrases import listed
 from farmd.config.module.values import PairConfig
 from farmd.findings.catalogue.cluster_folder import FIRST_DIRECTORY_MISSING, FIRST_PRIMARY_LOSES_DATA, FOLDER_NOT_UNDONE
 from farmd.findings.catalogue.restoring import NOTHING_TO_RESTORE, RESTORE_NOT_CONFIRMABLE
 from farmd.model.answers import PlanData
 from farmd.model.module_options import ReadyOptions
+from farmd.model.plans import ChangePlan
 from farmd.operations import apply_folder, follower
 from farmd.operations.apply_folder import FolderOrder, despite_restarts
 from farmd.operations.change import patient_client
@@ -46,10 +48,10 @@ class FolderRequest:
     alone: bool = False
     restores: bool = False
 
-    def run(self, farm_toml: Path) -> Steps[None]:
-        """Check the folder on all nodes, show the difference, ask the operator, and follow its operation.
+    def run(self, farm_toml: Path) -> Steps[ChangePlan | None]:
+        """Check the folder on all nodes, show the difference, begin its operation, and follow that.
 
-        `farm_toml` is the path of this node's file. A dry run ends after the difference.
+        `farm_toml` is the path of this node's file. A dry run ends after the difference, and returns the plan.
         """
         now = apply_folder.read_in_force(self.cluster, farm_toml)
         with tempfile.TemporaryDirectory(prefix="farmctl-") as staging:
@@ -60,8 +62,10 @@ class FolderRequest:
             if difference := "\n\n".join(filter(None, [self._check(now, staged, order), *notes])):
                 yield from warnings_of("files", staged.remarks)
                 yield Progress("difference", difference, kind="result")
-            if not self.is_dry_run:
-                self._ask(staged, order, unconfirmed)
+            order = replace(order, later_restores=tuple(unconfirmed))
+            plan = apply_folder.plan_folder(self.cluster, now, order) if self.is_dry_run else None
+            for name in () if self.is_dry_run else order.changes:
+                self.operator.offer_module_ports(staged.config.path, name)
         revision, text = now.revision, "the folder is in force" if difference else "nothing to change"
         if self.is_dry_run:
             text = "this is what would change" if difference else "nothing would change"
@@ -81,8 +85,10 @@ class FolderRequest:
             remark = f"the folder lacks {listed(kept)}, which the cluster keeps. To remove modules, add --prune"
             yield Progress("kept", remark, values={"modules": kept}, kind="remark")
         data = {"revision": revision, "text": text, "difference": difference, "later": []}
+        data |= {} if plan is None else {"plan": to_json(plan)}
         answer = envelope("Change", data | {"changed": bool(difference), "kept": kept})
         yield Progress("done", text, outcome="done", kind="result", answer=answer)
+        return plan
 
     def _order(self, now: InForce, staged: StagedFolder) -> FolderOrder:
         """Return the order that turns the files in force, `now`, into the `staged` ones."""
@@ -148,15 +154,6 @@ class FolderRequest:
             if paths := [path for path in paths if path not in restored]:
                 parts.append(f"{order.publisher} publishes the first version of {listed(paths)}")
         return "\n\n".join(filter(None, parts))
-
-    def _ask(self, staged: StagedFolder, order: FolderOrder, unconfirmed: list[str]) -> None:
-        """Ask for consent to the removals and ports of `order`, and to restore the modules `unconfirmed`."""
-        if unconfirmed and self.operator.is_present and not self.operator.yes:
-            self.operator.agree(f"This replaces the data of {listed(unconfirmed)} with the newest backup. Go on?")
-        if order.removes and self.operator.is_present and not self.operator.yes:
-            self.operator.agree(f"This stops and removes {listed(order.removes)}, as `module remove` does. Go on?")
-        for name in order.changes:
-            self.operator.offer_module_ports(staged.config.path, name)
 
     def _plan(self, node: str | None, template: str, wanted: ReadyOptions) -> PlanData:
         """Ask `node` (None: this node) to plan a module from `template` with the options `wanted`."""

@@ -6,7 +6,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -30,7 +30,6 @@ from farmd.libvirt.domain_xml import DomainXml
 from farmd.libvirt.memory import SavedMemory
 from farmd.libvirt.virsh import Domain
 from farmd.model.libvirt_needs import GuestObstacle
-from farmd.operations.apps.deploy import without_last
 from farmd.operations.apps.modules import change_modules
 from farmd.operations.apps.plan import module_texts
 from farmd.operations.change import patient_client
@@ -152,30 +151,35 @@ def _await_start(cluster: Clients, name: str) -> Steps[None]:
     require_started(cluster.client().module(name).data)
 
 
-def remove_guest(cluster: Clients, name: str, text: str, remove: Callable[[], Steps[None]]) -> Steps[None]:
-    """Remove the module `name`, whose module.toml is `text`, by `remove`, and run its guest on. Raises FarmError."""
+def check_guest(cluster: Clients, name: str) -> None:
+    """Raise Refused unless this node has the guest of the module `name`, and can give it back."""
+    data, record = cluster.client().module(name).data, load_record(name)
+    if data["state"] == "SECOND" or (record is not None and record.is_copy):
+        raise findings.GUEST_ELSEWHERE.error(module=name, peer=data["peer"])
+
+
+def prepare_guest_return(cluster: Clients, name: str, text: str, until_removed: ExitStack) -> Callable[[], Steps[str]]:
+    """Have the next stop of the module `name` save its guest, and return what runs the guest on."""
     values, answer = module_values(text), cluster.client().module(name)
     domain, folder = Domain(values["libvirt"]["domain"]), Path(values["directories"][0])
-    record = load_record(name)
-    if answer.data["state"] == "SECOND" or (record is not None and record.is_copy):
-        raise findings.GUEST_ELSEWHERE.error(module=name, peer=answer.data["peer"])
     mark = libvirt_guests.move_mark(name)
     with suppress(FileNotFoundError):  # The module is stopped.
         mark.touch()
-    try:
-        yield from without_last(remove())
-    finally:
-        mark.unlink(missing_ok=True)
-    step = f"The module is removed, and the guest's files are in {folder}. Start it with virsh"
-    with _failing_as(domain, "the way back", step):
-        if not (yield from wait(lambda: not folder.is_mount(), _UNMOUNT_S, what="the end of the mirror")):
-            raise OSError(f"a program still uses {folder}")
-        yield from _run_plain(domain, folder, answer.node, boots=False)
-        state = "runs on" if domain.power().has_process else "is off"
-    yield module_done(
-        f"module {name} is removed. {printable(domain.name)} {state} as a plain guest of this node, with its files in "
-        f"{folder}.\n{answer.data['peer']} no longer has the guest, and keeps a copy of that folder"
-    )
+    until_removed.callback(mark.unlink, missing_ok=True)
+
+    def give_back() -> Steps[str]:
+        step = f"The module is removed, and the guest's files are in {folder}. Start it with virsh"
+        with _failing_as(domain, "the way back", step):
+            if not (yield from wait(lambda: not folder.is_mount(), _UNMOUNT_S, what="the end of the mirror")):
+                raise OSError(f"a program still uses {folder}")
+            yield from _run_plain(domain, folder, answer.node, boots=False)
+            state = "runs on" if domain.power().has_process else "is off"
+        return (
+            f"{printable(domain.name)} {state} as a plain guest of this node, with its files in {folder}.\n"
+            f"{answer.data['peer']} no longer has the guest, and keeps a copy of that folder"
+        )
+
+    return give_back
 
 
 def _run_plain(domain: Domain, folder: Path, me: str, *, boots: bool) -> Steps[None]:

@@ -1,168 +1,267 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Stops a module, and removes it from all servers."""
+"""Removes modules from all nodes in one revision, and gives their services back.
+
+Only what will not run on is stopped first. Each farmd does the rest when the module is gone: `ServicesGivenBack`, and
+for a mirror `RemovedMirrors`. A stack or a guest is given back from here, because that needs this node's files.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass, field
 from functools import partial
-from pathlib import Path
 from typing import Any
 
-from farmd.apps.translation import application_of, module_values
-from farmd.base.errors import FarmError
-from farmd.client import Client
+from farmd.apps import layout
+from farmd.apps.translation import application_of
+from farmd.base.errors import BadRequest, ConfigError, FarmError, NotFound, Refused
+from farmd.base.phrases import listed
 from farmd.config.module import store
-from farmd.config.module.store import previous_version
-from farmd.findings.catalogue.operations import MODULE_FOLDER_MISSING, MODULE_NOT_STOPPED, REMOVAL_LACKS_QUORUM
-from farmd.model.answers import MemberData
-from farmd.model.cluster.nodes import SILENT
-from farmd.operations.apps.modules import remove_application
+from farmd.findings.catalogue.consent import PLAN_STALE
+from farmd.findings.catalogue.giving_back import KEPT_SERVICE_DOWN
+from farmd.findings.catalogue.operations import MODULE_NOT_STOPPED
+from farmd.model.plans import ChangePlan
+from farmd.operations import module_advice, removal_plan
+from farmd.operations.apps.modules import await_removal, wait_for_all_nodes
 from farmd.operations.change import commit, patient_client
 from farmd.operations.clients import Clients
-from farmd.operations.module_advice import advice_after_removal, server_with_data
-from farmd.operations.module_change import (
-    is_managed,
-    is_primary,
-    module_done,
-    nodes_of,
-    put_in_force,
-    refuse_other_edits,
-    wait_for_module,
-)
-from farmd.operations.operator import Operator
-from farmd.operations.progress import Progress, Steps, wait
-from farmd.revisions.change_lock import has_majority
+from farmd.operations.module_change import module_done, put_in_force
+from farmd.operations.progress import Progress, Steps, is_restarting, retry, wait
+from farmd.operations.removal_plan import PlannedRemoval, RemovalSurvey
+from farmd.operations.runner import OperationKind, Run
 
+KIND_NAME = "remove-module"
 _STOP_S = 60.0
+_BACK_S = 120.0
+_RESTART_S, _AGAIN_S = 30.0, 0.3
+
+GiveBack = Callable[[], Steps[str]]
+"""Gives a removed stack or guest back, and returns what the person must know."""
 
 
-def remove_module(cluster: Clients, config: Path, module: str, operator: Operator | None = None) -> Steps[None]:
-    """Stop `module` and remove it from the cluster. Its files, which lie beside `config`, are set aside.
+@dataclass(frozen=True, slots=True)
+class ModuleRemovalOrder:
+    """The module to remove."""
 
-    An `operator` who is present must agree first. In a cluster that was set up by hand, only the local node is changed.
-    The last step says how to run the application without farmd.
-    """
-    text = cluster.client().configuration().data["modules"].get(module, "") if is_managed(config) else ""
-    if "compose" in module_values(text):
-        from farmd.operations.compose.remove import remove_stack
-
-        yield from remove_stack(cluster, module, text, partial(_remove, cluster, config, module, operator))
-    elif "libvirt" in module_values(text):
-        from farmd.operations.libvirt_guests import remove_guest
-
-        yield from remove_guest(cluster, module, text, partial(_remove, cluster, config, module, operator))
-    else:
-        yield from _remove(cluster, config, module, operator)
+    module: str
 
 
-def _remove(cluster: Clients, config: Path, module: str, operator: Operator | None) -> Steps[None]:
-    """Do the work of `remove_module` that all kinds of modules share."""
-    refuse_other_edits(cluster, config, module)
-    client, is_cluster = cluster.client(), is_managed(config)
-    preview = client.compare_configuration(module=module).data
-    if not preview["difference"]:  # The module was never applied, so there is nothing to stop.
-        yield from _remove_here(cluster, config, module, "")
-        return
-    if application_of(client.configuration().data["modules"].get(module, "")):
-        refuse_without_majority(module, client.status().data["members"])
-        yield from remove_application(cluster, module, operator)
-        return
-    if not (folder := config.absolute().parent / "modules" / module).is_dir():
-        raise MODULE_FOLDER_MISSING.error(module=module, folder=folder)
-    answer = client.module(module)
-    data, where = answer.data, "all nodes" if is_cluster else "this node"
-    if operator and operator.is_present and not operator.yes:
-        operator.agree(f"This stops the application of {module} on {where}. Remove the module?")
-    if is_cluster:
-        refuse_removal(cluster, module)
-        patient_client(cluster).compare_configuration(module=module, ask_all=True)
-    before, then = _replica_status(client, module), ""
-    advice_after_removal(data, before)  # Called only for its check: it raises Refused before the application stops.
-    start = f"farmctl module start {module}{' --node all' if is_cluster else ''}"
-    yield Progress(
-        "stop", f"stopping {module} on {where}. If this command is cut short, repeat it, or go back with `{start}`"
-    )
-    try:
-        yield from _stop_everywhere(cluster, client, module, config)
-        replica, was = _replica_status(client, module), before.get("role", "")
-        then = advice_after_removal(data, replica, where, was, answer.node)
-        if data["mode"] == "mirror":  # Say it now: the removal deletes the record, and farmctl may be cut off.
-            yield Progress(
-                "data", f"after the removal, use the data on {server_with_data(data, replica, was, answer.node)}"
-            )
-        if not is_cluster:
-            yield from _remove_here(cluster, config, module, then)
-            return
-        yield from commit(cluster, module=module)  # farmd moves the folder, and only if the servers agree.
-    except (FarmError, KeyboardInterrupt):
-        text = f"{module} was told to stop on {where}. If `farmctl status --verbose` has it, start it: {start}"
-        yield Progress("stopped", text, kind="remark")
-        if then:
-            yield Progress("stopped", f"If that list no longer has {module}, the removal has succeeded{then}")
-        raise
-    yield from wait_for_module(cluster, module, is_removed=True, patient=True)
-    yield module_done(_removal_message(config, module, then, "farm.toml" in preview["files"]))
+@dataclass(slots=True)
+class StoppedModules:
+    """By module, the nodes on which it was stopped for a revision that may not come."""
+
+    stopped: dict[str, list[str]] = field(default_factory=dict)
+
+    def inherit(self, earlier: Mapping[str, Any]) -> None:
+        """Take over what the stopped operation with the state `earlier` has left stopped."""
+        self.stopped = self.stopped or dict(earlier.get("stopped", {}))
 
 
-def _remove_here(cluster: Clients, config: Path, module: str, then: str) -> Steps[None]:
-    """Remove `module` from this node's files, and put them in force. `then` is advice that ends the message."""
-    with store.undone_if_refused(config, module), store.dropping_replaced_rules(config, module) as had:
-        store.remove(config, module)
-        yield from put_in_force(cluster, config, _removal_message(config, module, then, had), module, is_removed=True)
+def remove_module(cluster: Clients, module: str, state: StoppedModules, save: Callable[[], None]) -> Steps[None]:
+    """Remove `module`. `save` stores `state`. In a cluster that was set up by hand, only this node is changed."""
+    survey = RemovalSurvey(cluster)
+    if removal_plan.is_only_here(survey, module):
+        yield from _remove_here(cluster, survey, module)
+    elif module in survey.applied or not state.stopped:
+        yield from remove_modules(cluster, survey, survey.examine([module]), state, save)
+    state.stopped = {}
+    yield module_done(f"module {module} is removed")
 
 
-def _removal_message(config: Path, module: str, then: str, had_rule: bool) -> str:
-    """Return the message that `module` is removed and where its files are kept, followed by the advice `then`.
-
-    `had_rule` adds that the module's `[[rule]]` was taken out of farm.toml.
-    """
-    if had_rule:
-        then += "\nThe [[rule]] for its port is taken out of farm.toml, so that clients do not reach two databases"
-    return f"module {module} is removed; its settings and scripts are kept in {previous_version(config, module)}{then}"
-
-
-def refuse_removal(cluster: Clients, module: str) -> None:
-    """Raise Refused if `module` could be stopped but not removed, or if its removal would hide the newer replica."""
-    client = cluster.client()
-    refuse_without_majority(module, client.status().data["members"])
-    advice_after_removal(client.module(module).data, _replica_status(client, module))
-
-
-def refuse_without_majority(module: str, members: Sequence[MemberData]) -> None:
-    """Raise Refused if the voters among `members` that are present lack a majority.
-
-    `farmctl module remove` would stop `module`, and then fail to remove it.
-    """
-    voters = {member["name"] for member in members if member["voter"]}
-    away = [member["name"] for member in members if member["voter"] and member["state"] in SILENT]
-    if away and not has_majority(voters, voters.difference(away)):
-        raise REMOVAL_LACKS_QUORUM.error(module=module, away=away)
-
-
-def _replica_status(client: Client, module: str) -> Mapping[str, Any]:
-    """Return the status of the mirror of `module` on the node of `client`, or {} if it has none."""
-    return next((mirror for mirror in client.mirrors().data["mirrors"] if mirror["name"] == module), {})
-
-
-def _stop_everywhere(cluster: Clients, client: Client, module: str, config: Path) -> Steps[None]:
-    """Tell each node to stop `module`, the primary last, and wait until it has stopped on the local node.
-
-    `client` is the local node's. Other nodes are told only in a managed cluster, and their errors are ignored. Raises
-    FarmError if the module does not stop locally.
-    """
-    servers = [client]
-    if is_managed(config):
-        servers += [cluster.on(member["name"]).client() for member in nodes_of(cluster) if not member["self"]]
-    # The primary last: else another server would take the module over.
-    for server in sorted(servers, key=lambda node_client: is_primary(node_client, module)):
+def remove_modules(
+    cluster: Clients,
+    survey: RemovalSurvey,
+    removals: Sequence[PlannedRemoval],
+    state: StoppedModules,
+    save: Callable[[], None],
+) -> Steps[None]:
+    """Carry out `removals`. If they are refused after all, what was stopped for them is started again."""
+    if survey.is_managed:
+        removal_plan.check_files(cluster, removals)
+    with ExitStack() as until_removed:
+        givers = {removal.name: _prepare_return(cluster, removal, state, until_removed) for removal in removals}
+        has_asked = False
         try:
-            server.order_module(module, "stop")
-        except FarmError:
-            if server is client:
-                raise
-            # A server that is away learns of the removal when it is back.
+            yield from _stop(survey, removals, state, save)
+            for removal in (removal for removal in removals if removal.replicas):
+                yield _check_data_again(survey, removal)
+            has_asked = True
+            revision = yield from _drop(cluster, survey, removals)
+        except FarmError as error:
+            if not has_asked or isinstance(error, Refused | BadRequest | ConfigError):
+                with suppress(FarmError):  # The state then stays, for an abort.
+                    yield from start_again(cluster, state)
+            raise
+    state.stopped = {}
+    if any(removal.is_application for removal in removals):
+        with suppress(FarmError):  # A node that is late does its part later.
+            yield from wait_for_all_nodes(cluster, revision)
+    failures: list[FarmError] = []
+    for removal in removals:
+        try:
+            text = yield from (givers[removal.name] or partial(_await_return, cluster, survey, removal))()
+            yield Progress("removed", text, values={"module": removal.name}, kind="result")
+        except FarmError as error:  # The other modules are given back all the same.
+            if failures:
+                yield Progress("removed", str(error), kind="warning")
+            failures.append(error)
+    if failures:
+        raise failures[0]
+
+
+def start_again(cluster: Clients, state: StoppedModules) -> Steps[None]:
+    """Start the modules of `state` where they were stopped, unless they are removed. Raises FarmError."""
+    if not state.stopped:
+        return
+    own = retry(cluster.client().kept_services, _RESTART_S, is_restarting, _AGAIN_S)
+    members = {member["name"] for member in cluster.client().status().data["members"]}
+    failures = []
+    for module, nodes in state.stopped.items():
+        # A node may not know of the removal yet. Its standby would take over from a database that runs on.
+        for node in reversed(nodes) if module in own.data["modules"] else ():
+            client = cluster.on(None if node == own.node else node).client()
+            try:
+                if node in members:
+                    retry(partial(client.order_module, module, "start"), _RESTART_S, is_restarting, _AGAIN_S)
+                    yield Progress("start", f"{node}: starts {module} again", node)
+            except FarmError as error:
+                failures += [] if isinstance(error, NotFound) else [error]
+    if failures:
+        raise failures[0]
+    state.stopped = {}
+
+
+def _steps(run: Run[ModuleRemovalOrder, StoppedModules]) -> Steps[None]:
+    run.state.inherit(run.record.inherited)
+    yield from remove_module(run.cluster, run.order.module, run.state, run.save)
+
+
+def _plan(cluster: Clients, order: ModuleRemovalOrder) -> ChangePlan:
+    return removal_plan.plan_removal(cluster, order.module)
+
+
+KIND = OperationKind(
+    ModuleRemovalOrder,
+    StoppedModules,
+    _steps,
+    what=lambda order: f"removal of module {order.module}",
+    command="module remove",
+    plan=_plan,
+    undo=lambda run: start_again(run.cluster, run.state),
+)
+
+
+def _prepare_return(
+    cluster: Clients, removal: PlannedRemoval, state: StoppedModules, until_removed: ExitStack
+) -> GiveBack | None:
+    if removal.is_stack:
+        from farmd.operations.compose.remove import prepare_stack_return
+
+        is_wanted = removal.name in state.stopped or any(data["wanted"] for data in removal.states.values())
+        return prepare_stack_return(removal.name, removal.text, is_wanted=is_wanted)
+    if removal.is_guest:
+        from farmd.operations.libvirt_guests import prepare_guest_return
+
+        return prepare_guest_return(cluster, removal.name, removal.text, until_removed)
+    return None
+
+
+def _stop(
+    survey: RemovalSurvey, removals: Sequence[PlannedRemoval], state: StoppedModules, save: Callable[[], None]
+) -> Steps[None]:
+    """Stop what `removals` do not keep, and wait for that. Databases come last: the others may use them."""
+    for is_mirror in (False, True):
+        stops = [stop for removal in removals if bool(removal.replicas) == is_mirror for stop in removal.stops]
+        for module, node in stops:
+            if survey.is_wanted(module, node) and node not in state.stopped.get(module, ()):
+                state.stopped.setdefault(module, []).append(node)
+        if stops:
+            save()
+        for module, node in stops:
+            yield Progress("stop", f"{node}: stopping {module}", node, values={"module": module})
+            order = partial(survey.on(node).client().order_module, module, "stop")
+            retry(order, _RESTART_S, is_restarting, _AGAIN_S)
+        for module, node in stops:
+            yield from _await_stop(survey.on(node), module)
+
+
+def _await_stop(node: Clients, module: str) -> Steps[None]:
+    client = node.client()
     while not (
         yield from wait(lambda: client.module(module).data["state"] == "STOP", _STOP_S, what=f"{module} to stop")
     ):
         if not client.module(module).data.get("stopping"):  # farmd limits a stop that it is carrying out.
             raise MODULE_NOT_STOPPED.error(module=module, within_s=_STOP_S)
+
+
+def _check_data_again(survey: RemovalSurvey, removal: PlannedRemoval) -> Progress:
+    """Return the step that says where the data of a mirror are. Raises Refused if that has changed since the plan.
+
+    Say it before the revision: the removal deletes the record, and the operation may be cut off.
+    """
+    node = removal.best_informed
+    replica, was = removal_plan.replica_status(survey.on(node).client(), removal.name), removal.replicas[node]
+    if node in removal.kept and replica.get("role") != was.get("role") == "primary":
+        raise PLAN_STALE.error(what=f"Remove module {removal.name}")
+    module_advice.refuse_newer_peer(removal.states[node], replica, was.get("role", ""))
+    where = module_advice.server_with_data(removal.states[node], replica, was.get("role", ""), node)
+    return Progress("data", f"the data of {removal.name} that count are on {where}", kind="result")
+
+
+def _drop(cluster: Clients, survey: RemovalSurvey, removals: Sequence[PlannedRemoval]) -> Steps[int]:
+    """Take the modules of `removals` out of the configuration, and return the revision; 0 if there is none."""
+    if not survey.is_managed:
+        for removal in removals:
+            yield from _remove_here(cluster, survey, removal.name)
+        return 0
+    wanted = removal_plan.wanted_without(removals)
+    yield Progress("modules", f"removing {listed(list(wanted['module_tomls']))}")
+    return int((yield from commit(cluster, **wanted)).data["revision"])
+
+
+def _remove_here(cluster: Clients, survey: RemovalSurvey, module: str) -> Steps[None]:
+    """Remove `module` from this node's files, and put them in force."""
+    config = survey.farm_toml
+    with store.undone_if_refused(config, module), store.dropping_replaced_rules(config, module) as had_rule:
+        store.remove(config, module)
+        text = "the [[rule]] for its port is taken out of farm.toml, so that clients do not reach two databases"
+        for step in put_in_force(cluster, config, text * had_rule, module, is_removed=True):
+            yield Progress(step.step, step.text, kind=step.kind)
+
+
+def _await_return(cluster: Clients, survey: RemovalSurvey, removal: PlannedRemoval) -> Steps[str]:
+    """Wait until the nodes have given the module of `removal` back, and return what the person must know."""
+    name = removal.name
+    if application := application_of(removal.text):
+        patient_client(cluster).forget_application(application)
+        yield from await_removal(application)
+        return f"the application {application} is removed; each node keeps its last files in {layout.REMOVED}"
+    lines = [f"the settings and scripts of {name} are kept in {store.previous_version(survey.farm_toml, name)}"]
+    has_mirror = False
+    for node in removal.replicas:  # Only then are its directories ordinary ones again.
+        is_gone = partial(_has_no_mirror, survey.on(node), name)
+        has_mirror |= not (yield from wait(is_gone, _STOP_S, what=f"the end of the mirror on {node}"))
+    if has_mirror:
+        lines.append("Its mirror has not ended yet: `farmctl status --verbose` lists it until then")
+    for node, units in () if has_mirror else removal.kept.items():
+        if not (yield from wait(partial(_are_running, survey.on(node), units), _BACK_S, what=listed(units))):
+            raise KEPT_SERVICE_DOWN.error(module=name, units=units, node=node)
+    lines += [step.text for step in survey.afterwards(removal) if step.code == "run-on"]
+    if removal.replicas:
+        node = removal.best_informed
+        lines += module_advice.advice_on_mirror(removal.states[node], removal.replicas[node], runs=bool(removal.kept))
+    else:
+        lines.append("`farmctl rollback` brings the module back")
+    return ".\n".join(lines)
+
+
+def _has_no_mirror(node: Clients, module: str) -> bool:
+    return not removal_plan.replica_status(node.client(), module)
+
+
+def _are_running(node: Clients, units: Sequence[str]) -> bool:
+    try:
+        return not node.client().kept_services(units).data["down"]
+    except NotFound:  # Release 7227c079 has not touched them.
+        return True

@@ -89,13 +89,16 @@ def apply(
     if session.node if is_folder else prune or restore:
         raise FOLDER_USAGE.error()
     if file is not None and is_folder:
+        from farmd.cli.consent import plan_text
         from farmd.cli.module.install import terminal_operator
+        from farmd.cli.output import say
         from farmd.operations.apply_folder import ANSWER_S
         from farmd.operations.folder_review import FolderRequest
 
         cluster, operator = session.patient(ANSWER_S), terminal_operator(session, yes)
         request = FolderRequest(cluster, operator, file, dry_run, prune, tuple(accept or ()), confirm, alone, restore)
-        session.follow(request.run(config))
+        if (plan := session.follow(request.run(config))) and plan.steps and not session.json:
+            say(plan_text(plan))
     elif dry_run:
         _show_difference(session, file, confirm, alone=alone)
     else:

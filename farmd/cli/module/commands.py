@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import sys
 import time
+from dataclasses import replace
 from typing import Annotated, Any
 
 import typer
@@ -19,8 +20,8 @@ from farmd.cli.options import (
     WithinOption,
 )
 from farmd.cli.output import print_note
-from farmd.cli.session import ALL, Session, verb
-from farmd.client import Client
+from farmd.cli.session import ALL, Session, run_on_all_nodes, verb
+from farmd.client import Answer, Client
 from farmd.config.module.values import BootPolicy
 from farmd.findings.catalogue.operations import MODULE_TIMED_OUT, MODULE_TIMED_OUT_WITH_REMEDY
 from farmd.findings.catalogue.usage import BAD_STATE
@@ -39,16 +40,19 @@ _QUIET_S = 2.0
 """Only after this time does farmctl print what a module waits for: every start waits for something for a moment."""
 
 
-@verb(any_node=True)
+@verb(any_node=True, in_turn=True)
 def start(session: Session, module: ModuleArgument, wait: float = 60) -> None:
     """Start a module on this node, and wait until it is ready.
 
     Exit 7 if the module still waits for something when the time of --wait is over.
     """
-    _send_module_command(session, module, "start", "Ready", wait)
+    if session.node == ALL:
+        _send_to_all_nodes(session, module, "start", "Ready", wait)
+    else:
+        _send_module_command(session, module, "start", "Ready", wait)
 
 
-@verb(any_node=True)
+@verb(any_node=True, in_turn=True)
 def stop(
     session: Session,
     module: ModuleArgument,
@@ -60,8 +64,11 @@ def stop(
     """Stop a module on this node. New clients go to the other nodes first. It stays stopped.
 
     Open connections end: to let them finish, run `farmctl drain` before. On the last node, this stops the service.
-    In mode mirror the other node takes it over. To stop it everywhere, stop it on the standby first.
+    In mode mirror the other node takes it over. To stop it everywhere, add --node all.
     """
+    if session.node == ALL:
+        _send_to_all_nodes(session, module, "stop", "STOP", wait, force=force)
+        return
     before = session.client().module(module).data
     _send_module_command(session, module, "forcestop" if force else "stop", "STOP", wait)
     if before["state"] == "PRIM" and (peer := before.get("peer")):
@@ -272,7 +279,22 @@ def _send_module_command(
     start, or the time is up.
     """
     patient = session.patient(_PROMOTION_S) if verb_ in ("swap", "prim") else session
-    answer = patient.client().order_module(module, verb_, body)
+    _watch_command(session, module, patient.client().order_module(module, verb_, body), target, wait_s)
+
+
+def _send_to_all_nodes(session: Session, module: str, verb_: str, target: str, wait_s: float, **options: bool) -> None:
+    """Do what `_send_module_command` does for all nodes, as one change. A node that does not answer is an error."""
+    answer = session.on(None).client().order_module_everywhere(module, verb_, **options)
+
+    def watch(node: Session) -> None:
+        node.client().module(module)  # It raises on a node that is away, or lacks the module.
+        _watch_command(node, module, replace(answer, raw={**answer.raw, "node": node.node}), target, wait_s)
+
+    run_on_all_nodes(session, watch)
+
+
+def _watch_command(session: Session, module: str, answer: Answer[Any], target: str, wait_s: float) -> None:
+    """Wait up to `wait_s` until `module` has the state `target`, and print that, or else the command's `answer`."""
     data = _wait_for_state(session, module, target, wait_s, ends_early=True) if wait_s else None
     if data is not None and target != "STOP":
         require_started(data)

@@ -17,6 +17,7 @@ from farmd.base.phrases import counted, listed
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.base.terminal import printable
 from farmd.cli.cluster.firewall import offer_for_mirror, offer_for_module
+from farmd.cli.operation import AbortOption, AttachOption, ResumeOption, steered
 from farmd.cli.options import AffinityOption, ModuleArgument, YesOption, ask_affinity, parse_affinity, require_consent
 from farmd.cli.options import ConfigOption as ConfigOption
 from farmd.cli.output import print_note, table
@@ -325,16 +326,32 @@ def add(
 
 @verb()
 def remove(
-    session: Session, module: ModuleArgument, yes: YesOption = False, config: ConfigOption = DEFAULT_CONFIG
+    session: Session,
+    module: ModuleArgument,
+    attach: AttachOption = False,
+    resume: ResumeOption = False,
+    abort: AbortOption = False,
+    config: ConfigOption = DEFAULT_CONFIG,
 ) -> None:
-    """Stop a module and remove it from all nodes. Its files are kept.
+    """Remove a module from all nodes, and give its service back. Its files are kept.
+
+    What ran before `module add` runs on without farmd, and what farmd has started is stopped. A database runs on the
+    node with the newest data. A module that you have stopped stays stopped.
 
     `farmctl rollback` brings it back. To bring back a module of mode mirror, run `farmctl module add` on the node
     with the data instead.
     """
-    from farmd.operations.module_remove import remove_module
+    from farmd.operations import follower, module_remove
+    from farmd.operations.module_change import is_managed
+    from farmd.operations.removal_plan import plan_removal
 
-    session.follow(remove_module(session, config, module, terminal_operator(session, yes)))
+    if steered(session, module_remove.KIND_NAME, attach, resume, abort, subject=module):
+        return
+    if is_managed(config):
+        session.follow(follower.start(session, module_remove.KIND_NAME, module_remove.ModuleRemovalOrder(module)))
+    else:  # Its nodes take no commands from each other, so nothing can keep an operation's record.
+        session.agree(partial(plan_removal, session, module))
+        session.follow(module_remove.remove_module(session, module, module_remove.StoppedModules(), lambda: None))
 
 
 def show_templates(session: Session) -> None:

@@ -31,6 +31,13 @@ def applied_mirrors(farm_toml: Path) -> set[str]:
     return set()
 
 
+def applied_modules(config: FarmConfig) -> set[str]:
+    """Return the names of the modules in the newest revision; in a cluster that was set up by hand, in `config`."""
+    if (config.path.parent / AUTHORITY).exists() and (newest := archive_of(config.path).newest()):
+        return {path.partition("/")[0] for path in newest.revision.files.modules}
+    return {module.name for module in config.modules}
+
+
 def is_removed_by_reload(edited: FarmConfig, name: str) -> bool:
     """Return whether `farmctl module remove` has removed the module `name` from a cluster that was set up by hand.
 

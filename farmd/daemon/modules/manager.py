@@ -31,6 +31,7 @@ from farmd.daemon.modules.prerequisites import ModulePrerequisites
 from farmd.daemon.modules.remote_resources import RemoteResources, remote_names
 from farmd.daemon.modules.removed import RemovedMirrors
 from farmd.daemon.modules.shares import ModuleShares
+from farmd.daemon.modules.stand_down import stop_module
 from farmd.daemon.modules.status import DecisionLog, application_part, data_of, module_findings
 from farmd.daemon.modules.timers import ModuleTimers
 from farmd.daemon.modules.trial import StandbyTrial
@@ -167,7 +168,8 @@ class ModuleManager(Controller):
         self._former: RemovedMirrors | None = None
         if self.mirrors is not None:
             known, moved = self._pairs.keys(), [module for module in config.modules if module.name in self._others]
-            self._former = RemovedMirrors(self.mirrors, keys, known, config.path, folder, self.emit_about, moved)
+            stop = partial(stop_module, config, emit=daemon.emit)
+            self._former = RemovedMirrors(self.mirrors, keys, known, config.path, folder, self.emit_about, moved, stop)
         for group in config.groups:
             if any(module.name == group.name for module in config.modules):
                 cause = "has not been checked yet" if group.name in self.supervisors else "is for other nodes"

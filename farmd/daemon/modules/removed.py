@@ -1,16 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """Mirrors of modules that are out of the configuration. Their directories become ordinary ones, with their files.
 
-`module remove` stops the module on the servers that answer. No server starts the application after that.
-
-A module can also vanish while it runs, when an unconfirmed change is taken back. That must leave the application
-running. So farmd stops it, removes the mirror, and starts it again. farmd does so only on a server where the
-application has run in this boot, and whose replica is still primary or was never touched.
+The application goes on without its mirror: farmd stops it, removes the mirror, and starts it again. farmd does so only
+on a node where the application has run in this boot, where nobody has stopped it, and whose replica is still primary or
+was never touched. `module remove` stops the module on the standby first, so that it cannot take over meanwhile.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from pathlib import Path
 
@@ -28,8 +26,6 @@ from farmd.host import systemd
 from farmd.mirror.datapath.replica_state import has_generation, read_record
 from farmd.modules import memory
 from farmd.modules.outside import EmitAbout
-from farmd.revisions.files import AUTHORITY
-from farmd.revisions.folder import archive_of
 
 _DROP_S = 10.0
 """Seconds between two attempts to end a mirror."""
@@ -55,14 +51,16 @@ class RemovedMirrors(Controller):
         folder: Path,
         emit: EmitAbout,
         moved: Collection[ModuleConfig] = (),
+        stop: Callable[[ModuleConfig], Awaitable[None]] | None = None,
     ) -> None:
         """Set up the removal of mirrors whose modules are no longer in the configuration at `farm_toml`.
 
         The mirror of a module is recognized by having its keys below the folder `keys`. `known` names this node's
         configured mirror modules, and `moved` are those whose mirror is now on two other nodes. `folder` holds each
-        module's saved state.
+        module's saved state. `stop` runs a module's stop scripts, and stops its OCF agents.
         """
         super().__init__()
+        self._stop = stop
         self._moved = {module.name: module for module in moved}
         self._mirrors, self._keys, self._known = mirrors, keys, known
         self._farm_toml, self._folder, self._emit_about = farm_toml, folder, emit
@@ -99,7 +97,7 @@ class RemovedMirrors(Controller):
     async def _services_to_keep(self, name: str) -> list[str]:
         """Return the services of the former module `name` that must run on here without its mirror.
 
-        That is so only if an undo removed the module while it ran here on the data that count. Otherwise the list is
+        That is so only if the module has run here on the data that count, and was not stopped. Otherwise the list is
         empty and the module's saved state is deleted; a module that has moved is also stopped. Raises FarmError while
         nobody knows which node is primary.
         """
@@ -110,7 +108,7 @@ class RemovedMirrors(Controller):
         # `trouble`: farmd, not a person, stopped the module. Start its application, too: it may work without farmd.
         is_stopped = remembered.wanted is False and not remembered.trouble
         ran_here = boot_id() in (remembered.ran_in, remembered.displaced_in)
-        if ran_here and not is_stopped and self._is_taken_back(name) and await self._has_the_data(name, remembered):
+        if ran_here and not is_stopped and await self._has_the_data(name, remembered):
             with suppress(FarmError):
                 return list(load_any(store.previous_version(self._farm_toml, name)).services)
         # Forget the module now, or else: 1. `_remove_mirror` stops the agent, which alone can ask the register; 2.
@@ -129,18 +127,6 @@ class RemovedMirrors(Controller):
         for unit in reversed(module.services):  # This server may have been cut off while it ran the application.
             await systemd.stop(unit, _STOP_S)
         memory.forget(self._folder / name)
-
-    def _is_taken_back(self, name: str) -> bool:
-        """Return whether the module `name` may have vanished by the undo of an unconfirmed change.
-
-        `module remove` is refused while a change waits for `confirm`, so it cannot have been the cause. Always True in
-        a cluster that was set up by hand.
-        """
-        archive = archive_of(self._farm_toml)
-        if not (self._farm_toml.parent / AUTHORITY).exists() or (newest := archive.newest()) is None:
-            return True  # In a hand-made cluster, `module remove` runs on each server, and stops the module there.
-        before = archive.before(newest.revision)
-        return bool(before and before.confirm_s and any(path.startswith(f"{name}/") for path in before.files.modules))
 
     async def _has_the_data(self, name: str, was: memory.ModuleMemory) -> bool:
         """Return whether this node's replica of `name` is primary, or the mirror has never touched its files.
@@ -183,6 +169,9 @@ class RemovedMirrors(Controller):
         """
         failure, disabled = None, disabled_units(self._mirrors.folder(name)) if units else []
         try:
+            if units and self._stop is not None:
+                with suppress(FarmError, OSError):
+                    await self._stop(load_any(store.previous_version(self._farm_toml, name)))
             for unit in reversed(units):
                 # A database may need longer to write its data out. `systemd.start` below waits until it has stopped.
                 with suppress(TimedOut):

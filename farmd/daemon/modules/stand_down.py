@@ -121,15 +121,19 @@ async def stop_modules(config: FarmConfig, emit: EmitEvent) -> None:
     await _stop_module_units()
 
 
-async def stop_module(config: FarmConfig, module: ModuleConfig, emit: EmitEvent) -> None:
-    """Stop what farmd has started for `module`, which has no supervisor. Raises FarmError or OSError."""
+def absent_module(config: FarmConfig, module: ModuleConfig, emit: EmitEvent) -> AbsentModule:
+    """Return what can stop `module`, which has no supervisor. It reads the module's state now."""
 
     def emit_about(kind: str, text: str, cause: str = "", more: Mapping[str, object] | None = None) -> None:
         emit(kind, f"{module.name} {text}", {"module": module.name})
 
-    absent = AbsentModule(
-        module, config.state_dir / "modules" / module.name, config.api_socket, config.me.name, emit_about
-    )
+    folder = config.state_dir / "modules" / module.name
+    return AbsentModule(module, folder, config.api_socket, config.me.name, emit_about)
+
+
+async def stop_module(config: FarmConfig, module: ModuleConfig, emit: EmitEvent) -> None:
+    """Stop what farmd has started for `module`, which has no supervisor. Raises FarmError or OSError."""
+    absent = absent_module(config, module, emit)
     # As after any loss of the lease: another node takes the instance over, and cannot wait for its end here.
     may_run_elsewhere = module.mode is ModuleMode.LIGHT and sum(module.is_on(node.name) for node in config.nodes) > 1
     units = [timer.service for timer in module.timers] if systemd.present() else []
@@ -141,10 +145,10 @@ async def stop_module(config: FarmConfig, module: ModuleConfig, emit: EmitEvent)
         JobFreezer().follow(await ApplicationGroups(absent, is_own=True).folders())  # A frozen process cannot stop.
         if module.application:  # All at once, or a worker would take new jobs while another finishes its last.
             units += absent.config.services
-        await _finish_all(*map(_stop_if_loaded, units))
+        await _finish_all(*map(stop_if_loaded, units))
         await absent.stop()
     else:
-        await _finish_all(*map(_stop_if_loaded, units))
+        await _finish_all(*map(stop_if_loaded, units))
 
 
 def belongs_to_module(unit: str) -> bool:
@@ -160,10 +164,10 @@ async def _module_units(states: str) -> list[str]:
 
 async def _stop_module_units() -> None:
     units = await _module_units("active,activating,deactivating,reloading")
-    await _finish_all(*(_stop_if_loaded(f"{unit}.service") for unit in units))
+    await _finish_all(*(stop_if_loaded(f"{unit}.service") for unit in units))
 
 
-async def _stop_if_loaded(unit: str) -> None:
+async def stop_if_loaded(unit: str) -> None:
     """Stop `unit` within its own time limit, in which a worker finishes its job."""
     if (await systemd.show(unit)).active not in ("inactive", "failed"):
         await systemd.stop(unit, None)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Changes the modules of an application in one revision, and removes an application."""
+"""Changes the modules of an application in one revision."""
 
 from __future__ import annotations
 
@@ -8,16 +8,13 @@ from contextlib import suppress
 from functools import partial
 
 from farmd.apps import layout
-from farmd.apps.translation import application_of
 from farmd.base.errors import FarmError, NotFound
 from farmd.base.phrases import listed
-from farmd.findings.catalogue.applications import JOBS_MODULE_NOT_REMOVED
 from farmd.model.cluster.nodes import SILENT
 from farmd.operations.apps.plan import module_texts
-from farmd.operations.change import commit, patient_client, wait_in_force
+from farmd.operations.change import commit, wait_in_force
 from farmd.operations.clients import Clients
-from farmd.operations.module_change import module_done, nodes_of
-from farmd.operations.operator import Operator
+from farmd.operations.module_change import nodes_of
 from farmd.operations.progress import Progress, Steps, wait
 
 _STOP_S = 3700.0
@@ -42,6 +39,11 @@ def change_modules(cluster: Clients, texts: Mapping[str, str], **first_data: str
     words = (f"{verb} the module{'s' * (len(names) > 1)} {listed(names)}" for verb, names in by_verb.items())
     yield Progress("modules", ", and ".join(words), values={"modules": list(changes)})
     revision = (yield from commit(cluster, shows_difference=False, module_tomls=changes, **first_data)).data["revision"]
+    yield from wait_for_all_nodes(cluster, revision)
+
+
+def wait_for_all_nodes(cluster: Clients, revision: int) -> Steps[None]:
+    """Wait until each living node and its proxies use `revision`. Raises FarmError."""
     for node in living_nodes(cluster):
         yield from wait_in_force(cluster.on(node), revision)
     for node in living_nodes(cluster):  # A proxy that does not follow is a finding of its own.
@@ -52,25 +54,6 @@ def living_nodes(cluster: Clients) -> list[str | None]:
     """Return the nodes that are not away, as `Clients.on` takes them."""
     living = (member for member in nodes_of(cluster) if member["state"] not in SILENT)
     return [None if member["self"] else member["name"] for member in living]
-
-
-def remove_application(cluster: Clients, module: str, operator: Operator | None) -> Steps[None]:
-    """Stop the application whose main module is `module`, and remove it from all nodes. Raises FarmError.
-
-    An `operator` who is present must agree first. Its jobs module is refused: the next deployment would bring it back.
-    """
-    modules = module_texts(cluster)
-    name = application_of(modules[module])
-    if module != name and name in modules:
-        raise JOBS_MODULE_NOT_REMOVED.error(module=module, application=name)
-    if operator and operator.is_present and not operator.yes:
-        operator.agree(f"This stops {name} on all nodes, and removes its user and its secrets. Remove it?")
-    removals = {other: "" for other, text in sorted(modules.items(), reverse=True) if application_of(text) == name}
-    patient_client(cluster).compare_configuration(module_tomls=removals, ask_all=True)
-    yield from change_modules(cluster, removals)
-    patient_client(cluster).forget_application(name)
-    yield from await_removal(name)
-    yield module_done(f"the application {name} is removed; each node keeps its last files in {layout.REMOVED}")
 
 
 def await_removal(name: str) -> Steps[None]:

@@ -78,7 +78,13 @@ class Settings:
         yield
 
     async def show(self, *_):
-        return {"revision": {"number": self.number, "confirm_s": 0}, "is_in_force": True, "modules": {}}
+        revision = {"number": self.number, "confirm_s": 0}
+        return {"revision": revision, "is_in_force": True, "modules": {}, "farm_toml": self.files.farm_toml}
+
+    async def show_kept(self, _):
+        """No service has run before its module, so a removal stops all."""
+        modules = [module.name for module in self.config.modules]
+        return {"kept": {}, "down": [], "modules": modules, "farm_toml": str(self.config.path)}
 
     async def compare(self, _, request):
         return self._answer(self._wanted(request.body, asks_all=request.body.get("ask_all")))
@@ -106,9 +112,9 @@ class Settings:
             raise CHANGE_UNDER_WAY.error()
         if "modules" in body:
             files = ClusterFiles.decode({"farm_toml": body["farm_toml"], "keys": {}, "modules": body["modules"]})
-        elif name := body.get("module"):
+        elif removed := body.get("module_tomls"):
             files = replace(
-                files, modules={path: file for path, file in files.modules.items() if path.split("/")[0] != name}
+                files, modules={path: file for path, file in files.modules.items() if path.split("/")[0] not in removed}
             )
         elif "remove" in body:
             files = without_member(files, body["remove"])

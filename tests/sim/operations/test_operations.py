@@ -38,7 +38,7 @@ def test_without_faults_each_operation_does_its_work(top, operation):
             "upgrade": all(server.maintenance.upgrade["version"] == "2" for server in cluster.members),
             "apply": [module.name for module in cluster.settings.config.modules] == ["blog", "site"],
         }
-        is_done = history.judge.outcomes[0].outcome == "done"
+        is_done = [last.outcome for last in history.judge.outcomes[:1]] == ["done"]  # A plan may refuse it.
         return is_done and effects.get(operation, len(history.judge.disturbed) == len(cluster.members))
 
     assert any(has_worked(History(top, seed, operation, faults=()).run()) for seed in range(10))

@@ -56,7 +56,7 @@ class Farmd:
 
     def __init__(self, top):
         self.folder, self.farm_toml = top / "cluster", top / "etc/farm.toml"
-        self.number, self.log, self.questions = 1, [], []
+        self.number, self.log, self.kept = 1, [], {"site": ["nginx"]}
         self.failing, self.waiting, self.unwell, self.replicas = set(), set(), set(), []
         members = [f'[[member]]\nname = "node{n + 1}"\nnumber = {n}\naddresses = ["192.0.2.{n + 1}"]\n' for n in (0, 1)]
         text = f'[farm]\nname = "web"\n{"".join(members)}[node]\nname = "node1"\nstate_dir = "{top}/state"\n'
@@ -66,8 +66,7 @@ class Farmd:
 
     def apply(self, files=None, **options):
         write(self.folder, files or {})
-        operator = SimpleNamespace(is_present=True, yes=False, offer_module_ports=lambda *_: None)
-        operator.agree = lambda question: self.questions.append(list(self.log))
+        operator = SimpleNamespace(offer_module_ports=lambda *_: None)
         steps = []
         request = FolderRequest(self, operator, self.folder, **options)
         run(request.run(self.farm_toml), steps.append)
@@ -81,12 +80,12 @@ class Farmd:
 
     on = patient = client
 
-    def _wanted(self, farm_toml=None, modules=None, module=None, **_):
+    def _wanted(self, farm_toml=None, modules=None, module_tomls=(), **_):
         old = cluster_files.read(reader.load(self.farm_toml))
         new = (
             old if modules is None else ClusterFiles.decode(old.encode() | {"farm_toml": farm_toml, "modules": modules})
         )
-        kept = {path: file for path, file in new.modules.items() if not path.startswith(f"{module}/")}
+        kept = {path: file for path, file in new.modules.items() if path.partition("/")[0] not in module_tomls}
         return old, replace(new, modules=kept)
 
     def compare_configuration(self, ask_all=False, **wanted):
@@ -104,10 +103,14 @@ class Farmd:
         return answer(revision=self.number, difference=changes)
 
     def configuration(self):
-        return answer(revision={"number": self.number, "confirm_s": 0}, is_in_force=True, modules={})
+        return answer(revision={"number": self.number, "confirm_s": 0}, is_in_force=True, modules={}, farm_toml="")
+
+    def kept_services(self, units=()):
+        names = [module.name for module in reader.load(self.farm_toml).modules]
+        return answer(kept=self.kept, down=[], modules=names, farm_toml=str(self.farm_toml))
 
     def status(self):
-        return answer(members=[{"name": "witness", "role": "witness", "voter": False, "state": "failed"}])
+        return answer(members=[{"name": "witness", "role": "witness", "voter": False, "state": "failed"}], rules=[])
 
     def modules(self):
         return answer(modules=[self.module(module.name).data for module in reader.load(self.farm_toml).modules])
@@ -147,11 +150,21 @@ def farmd(tmp_path, monkeypatch):
     return Farmd(tmp_path)
 
 
-def test_a_site_is_removed_only_when_its_successor_runs_and_the_question_comes_first(farmd):
+def test_a_site_is_removed_only_when_its_successor_runs_and_stopped_for_the_proxy(farmd):
     farmd.apply(BEHIND_PROXY, prunes=True)
 
     assert farmd.log == ["app site", "stop site", "app", "app proxy"]
-    assert farmd.questions == [[]]
+
+
+def test_many_modules_go_in_one_revision_after_a_plan_that_needs_consent(farmd):
+    write(farmd.farm_toml.parent, {f"modules/{name}/module.toml": f'services = ["{name}"]\n' for name in "ab"})
+
+    plan = farmd.apply({"modules/.keep": ""}, prunes=True, is_dry_run=True)[-1].answer["data"]["plan"]
+    assert [(risk["code"], risk["needs"]) for risk in plan["risks"]] == [("module-removed", "yes")] * 3
+    assert (farmd.log, list(farmd.farm_toml.parents[1].glob("state/apply/*"))) == ([], [])
+
+    farmd.apply(prunes=True)
+    assert farmd.log == ["stop a", "stop b", ""]
 
 
 def test_a_typing_error_in_the_successor_changes_nothing(farmd):

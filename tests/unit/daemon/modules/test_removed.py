@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import asyncio
-import shutil
 from dataclasses import replace
 from pathlib import Path
 from unittest.mock import AsyncMock, MagicMock, Mock
@@ -13,17 +12,12 @@ import pytest
 
 from farmd.base.clock import boot_id
 from farmd.base.errors import Refused, TimedOut
-from farmd.cluster.engine.config_store import KeyedConfig
 from farmd.daemon.modules import removed
 from farmd.daemon.runtime.controller import UNTIL_WOKEN
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.mirror.generation import Cause, Generation, HistoryEntry
 from farmd.modules import memory
-from farmd.revisions import folder
-from farmd.revisions.files import AUTHORITY
-from farmd.revisions.revision import Revision
-from tests.support.daemon.lifetime import with_mirror
 from tests.unit.fake_agent import FakeAgent
 
 WAITED = memory.ModuleMemory(boot=boot_id(), wanted=True)
@@ -185,18 +179,11 @@ def test_a_replica_whose_agent_has_died_is_not_started(tmp_path: Path, units: As
     assert not units.start.called
 
 
-@pytest.mark.parametrize("confirm_s", [0, 60])
-def test_only_taking_back_an_unconfirmed_change_starts_the_application(
-    confirm_s: int, tmp_path: Path, units: AsyncMock
-) -> None:
-    """A server that did not answer has missed the stop of `module remove`."""
+def test_stop_scripts_run_before_the_mirror_ends(tmp_path: Path, units: AsyncMock) -> None:
     _module_was_removed(tmp_path, RAN)
-    path, module = with_mirror(tmp_path)
-    (tmp_path / AUTHORITY).touch()
-    files = folder.read(KeyedConfig.load(path).config)
-    shutil.rmtree(module)
-    added = Revision(1, "2026-01-01T00:00:00.000Z", "ops", "db is added", files, confirm_s=confirm_s)
-    for revision in (added, added.next(replace(files, modules={}), "2026-01-01T00:00:30.000Z", "ops", "db is gone")):
-        folder.archive_of(path).add(revision)
-    _run_farmd(_mirrors(tmp_path, _led_by(1)), tmp_path)
-    assert units.start.called == bool(confirm_s)
+    mirrors, dropped_before = _mirrors(tmp_path, _led_by(1)), []
+    stop = AsyncMock(side_effect=lambda _: dropped_before.append(mirrors.drop.called))
+    former = removed.RemovedMirrors(mirrors, tmp_path, (), tmp_path / "farm.toml", tmp_path / "state", Mock(), (), stop)
+    asyncio.run(former.poll())
+    assert dropped_before == [False]
+    units.start.assert_awaited_once_with("postgresql")
