@@ -61,7 +61,7 @@ if TYPE_CHECKING:
     from farmd.model.journal import JournalData
     from farmd.model.libvirt_needs import GuestNeeds, GuestObstaclesData
     from farmd.model.mirror_change import MirrorChangeData, MirrorChangePlan
-    from farmd.model.module_options import MirrorOptions, ReadyOptions
+    from farmd.model.module_options import KeptServicesData, MirrorOptions, ModuleOrderedData, ReadyOptions
     from farmd.model.operations import OperationProgress
     from farmd.model.patching import PatchData, PatchJobData
     from farmd.model.plans import Consenter
@@ -567,6 +567,15 @@ class Client:
     def order_module(self, name: str, verb: str, body: dict[str, Any] | None = None) -> Answer[Operation]:
         """Give a module a command such as `start`, or pass on a script's report (`say`, `resources`)."""
         return self._change("POST", f"{module_path(name)}/{quote(verb, safe='')}", "Operation", body or {})
+
+    def order_module_everywhere(self, name: str, verb: str, **options: bool) -> Answer[ModuleOrderedData]:
+        """Tell all nodes of a module to `stop` or `start` it. A stop takes the option `force`."""
+        target = f"/v1/cluster/modules/{quote(name, safe='')}/{verb}"
+        return self._change("POST", target, "ModuleOrdered", dict(options), extra_s=20)
+
+    def kept_services(self, units: Sequence[str] = ()) -> Answer[KeptServicesData]:
+        """Return what the removal of each module would leave running on this node, and which `units` do not run."""
+        return self._call("POST", "/v1/kept-services", "KeptServices", {"units": list(units)})
 
     def restart_unit(self, unit: str) -> Answer[Operation]:
         """Restart a module's systemd service without counting that as a failure, and wait until it has started."""

@@ -88,6 +88,9 @@ CHANGES = {
     "promote": _at_once(_MODULE, "node promote", verb="promote"),
     "drill": _at_once("POST /v1/drills/{module}", "module drill"),
     "backup": _at_once("POST /v1/modules/{module}/backup", "module backup"),
+    # A module on all nodes
+    "start-all": _at_once("POST /v1/cluster/modules/{module}/start", "module start"),
+    "stop-all": _at_once("POST /v1/cluster/modules/{module}/stop", "module stop"),
     # Mirrors
     "mirror-start": _at_once(_MIRROR, "mirror start", verb="start"),
     "mirror-stop": _at_once(_MIRROR, "mirror stop", verb="stop"),
@@ -113,6 +116,7 @@ CHANGES = {
     "patch": _planned("patch", "patch"),
     "upgrade": _planned("upgrade", "upgrade"),
     "remove-node": _planned("remove", "node remove"),
+    "remove-module": _planned("remove-module", "module remove"),
     "restart-all": _planned("restart", "module restart"),
     "roll": _planned("roll", "module roll"),
     "restore": _planned("restore", "module restore"),

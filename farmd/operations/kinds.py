@@ -16,6 +16,7 @@ KINDS = {
     "deploy": "farmd.operations.deploy",
     "patch": "farmd.operations.patch",
     "remove": "farmd.operations.members",
+    "remove-module": "farmd.operations.module_remove",
     "restart": "farmd.operations.module_roll:RESTART",
     "restore": "farmd.operations.restore.module",
     "roll": "farmd.operations.module_roll:ROLL",

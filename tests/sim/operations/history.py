@@ -101,7 +101,7 @@ class History:
     async def _begin(self, operation):
         server = self._any_server()
         kind, order, is_doomed = self._order(operation, server)
-        body = {"kind": kind, "order": to_json(order)}
+        body = {"kind": kind, "order": to_json(order), "yes": True}
         earlier = set(self.judge.earlier)
         if answer := await self._ask(server, f"begin {order}", "POST", "/v1/operations", body):
             self._leader, self._kind, ident = server, kind, answer["record"]["ident"]

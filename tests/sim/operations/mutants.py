@@ -61,7 +61,7 @@ MUTANTS = {
     ),
     "no-drain-before-a-restart": Mutant([(Roll, "take_out", _no_steps)], "has clients", "restart"),
     "a-folder-is-not-checked-first": Mutant(
-        [(apply_folder, "check_order", lambda *_: None)], "a removal before a refusal", "apply"
+        [(apply_folder, "_check_files", lambda *_: [])], "a removal before a refusal", "apply"
     ),
     "an-abort-leaves-a-module-stopped": Mutant(
         [(apply_folder, "KIND", replace(apply_folder.KIND, undo=None))], "does not serve", "apply", ("abort",)

@@ -260,6 +260,7 @@ class Farmd:
             ("GET", "/v1/configuration", settings.show),
             ("POST", "/v1/configuration", partial(settings.change, self)),
             ("POST", "/v1/configuration/difference", partial(settings.compare, self)),
+            ("POST", "/v1/kept-services", settings.show_kept),
             ("GET", "/v1/sync", releases.show),
             ("POST", "/v1/sync", partial(releases.begin, self)),
             ("GET", "/v1/sync/jobs/{job}", partial(releases.follow, self)),
