@@ -290,7 +290,7 @@ def test_after_a_power_cut_only_that_nodes_connections_fail_and_it_comes_back(si
 
 def test_a_new_node_needs_only_join_and_what_it_lacks_is_named_without_a_restart(site):
     accepted = "ct state established,related accept; iif lo accept; meta l4proto icmp accept;"
-    site.run("node1", "farmctl node remove node3")
+    site.run("node1", "farmctl node remove node3 --yes")
     site.run(
         "node3",
         f"""systemctl stop farmd farm-engine farm-web farm-drain; farmd --purge; systemctl stop 'farm-*'

@@ -128,7 +128,7 @@ def test_the_last_node_serves_without_quorum_and_new_servers_join_at_once(lab):
     assert rows(lab) == 1000
 
     for node, command in zip(("node1", "node3"), re.findall(r"`(farmctl node replace .*)`", said), strict=True):
-        shell(lab, node, join_line(lab, "node2", command))
+        shell(lab, node, join_line(lab, "node2", f"{command} --yes"))
     shell(lab, "node2", "farmctl status --wait 100")
     lose_power(lab, "node2")
     Farm(lab).wait("node1 misses node2", lambda: not lab.api("node1").status().data["healthy"])

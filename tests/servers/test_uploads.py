@@ -328,7 +328,7 @@ def test_a_new_node_gets_the_files_and_a_removed_one_no_more(lab):
     before = wait_equal(lab)
     uploading.join(lab, "node4")
     assert wait_equal(lab, [*NODES, "node4"]) == before
-    must(lab, "node1", "farmctl node leave node4; farmctl node remove node4")
+    must(lab, "node1", "farmctl node leave node4; farmctl node remove node4 --yes")
     wait_equal(lab)
     address = lab.plan.host("node4").addresses[0].ip
     is_forgotten = f"! grep -q {address} /var/lib/farm-uploads/*/syncthing/config.xml"
