@@ -282,7 +282,7 @@ class Client:
         body |= {key: value for key, value in options.items() if value not in (None, False)}
         if file_entries is not None:
             body["file_entries"] = list(file_entries)
-        return send_block(lambda fields: self._call("POST", "/v1/blocks", "BlockResult", fields, extra_s=20), body)
+        return send_block(lambda fields: self._change("POST", "/v1/blocks", "BlockResult", fields, extra_s=20), body)
 
     def explain(
         self,
@@ -316,7 +316,7 @@ class Client:
 
         With `replaced` the server takes the place of that lost member; `alone`: even without a majority.
         """
-        return self._call("POST", "/v1/invitations", "Invitation", {"replaced": replaced, "alone": alone})
+        return self._change("POST", "/v1/invitations", "Invitation", {"replaced": replaced, "alone": alone})
 
     def configuration(self) -> Answer[dict[str, Any]]:
         """Return the newest revision of the cluster's configuration, and whether it is in force."""
@@ -341,9 +341,12 @@ class Client:
         """
         return self._change("POST", "/v1/configuration", "Change", wanted)
 
-    def plan_configuration(self, **wanted: Any) -> Answer[dict[str, Any]]:
-        """Return the plan of `change_configuration`, as the JSON of a `ChangePlan`. Raises what that would raise."""
-        return self._call("POST", "/v1/plans/configuration", "ChangePlan", wanted)
+    def plan(self, change: str, **order: Any) -> Answer[dict[str, Any]]:
+        """Return the plan of `change`, a name in `farmd.model.changes`, as JSON. Raises what the change would raise."""
+        from farmd.model.changes import CHANGES, plan_path
+
+        path, body = CHANGES[change].request(order)
+        return self._call(CHANGES[change].method, plan_path(path), "ChangePlan", body)
 
     def compare_configuration(self, **wanted: Any) -> Answer[dict[str, Any]]:
         """Return what `change_configuration` would change. Raise ConfigError if the change would be refused."""
@@ -380,7 +383,7 @@ class Client:
 
     def install_certificate(self, chain: str, key: str) -> Answer[Operation]:
         """Install the certificate that the console presents when a browser's URL has a host name."""
-        return self._call("POST", "/v1/certificate", "Operation", {"chain": chain, "key": key})
+        return self._change("POST", "/v1/certificate", "Operation", {"chain": chain, "key": key})
 
     def sync(self) -> Answer[SyncData]:
         """Return the state of this node's shared paths: their versions, and their unpublished changes."""
@@ -423,7 +426,8 @@ class Client:
         `scan`: look at every file;
         `version`: where a rollback leads. `deploy` stages the folder `source` for the one path: see `steer_sync`.
         """
-        return self._call("POST", "/v1/sync", "SyncJob", {"action": action, "paths": list(paths), **wanted})
+        send = self._call if action in ("compare", "describe") else self._change
+        return send("POST", "/v1/sync", "SyncJob", {"action": action, "paths": list(paths), **wanted})
 
     def sync_job(self, job: str, after: int = 0) -> Answer[SyncJob]:
         """Return the steps of the sync job `job` after the first `after`. Waits up to a second for a new step."""
@@ -486,11 +490,11 @@ class Client:
 
     def set_user(self, name: str, **settings: str | bool | None) -> Answer[dict[str, Any]]:
         """Add an account, or change its `role` or `password`. With `token=True` the answer has a new API token."""
-        return self._call("PUT", f"/v1/users/{quote(name, safe='')}", "User", settings)
+        return self._change("PUT", f"/v1/users/{quote(name, safe='')}", "User", settings)
 
     def remove_user(self, name: str) -> Answer[Operation]:
         """Remove the account of a person or a program."""
-        return self._call("DELETE", f"/v1/users/{quote(name, safe='')}", "Operation")
+        return self._change("DELETE", f"/v1/users/{quote(name, safe='')}", "Operation")
 
     def secrets(self, application: str) -> Answer[dict[str, Any]]:
         """Return the `names` of an application's secrets, and whether it `is_deployed`."""
@@ -706,7 +710,7 @@ class Client:
 
     def test_story(self) -> Answer[Operation]:
         """Make this node send a test message to the recipients that [notify] in farm.toml names."""
-        return self._call("POST", "/v1/stories/test", "Operation", {}, extra_s=_SEND_S)
+        return self._change("POST", "/v1/stories/test", "Operation", {}, extra_s=_SEND_S)
 
     def mirrors(self) -> Answer[dict[str, Any]]:
         """Return the status of all mirrors on this node."""

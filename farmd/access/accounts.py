@@ -10,7 +10,6 @@ from dataclasses import asdict, dataclass, field, replace
 
 from farmd.findings.catalogue.accounts import (
     ACCOUNT_OF_OTHER_KIND,
-    LAST_ADMIN,
     NO_SUCH_USER,
     NOT_A_USER_NAME,
     NOT_AN_APPLICATION,
@@ -88,7 +87,7 @@ def with_account(accounts: Accounts, name: str, role: AccessRole | None, secret:
 
     `secret` is the hash of a password or token. A `role` or `secret` of None keeps the old value; a new account needs
     both. Raises BadRequest, NotFound or Refused: for a bad name, an unknown account, a change between person and
-    program, a role for an application's token, or if no administrator would be left.
+    program, or a role for an application's token.
     """
     if not _NAME.fullmatch(name):
         raise NOT_A_USER_NAME.error(text=repr(name))
@@ -103,19 +102,16 @@ def with_account(accounts: Accounts, name: str, role: AccessRole | None, secret:
         raise ACCOUNT_OF_OTHER_KIND.error(name=name, kind=kind, secret=secret_kind)
     if new.limits.application and new.role is not AccessRole.MONITOR:
         raise TOKEN_OF_APPLICATION.error(name=name, application=new.limits.application)
-    return _require_admin(accounts, dict(accounts) | {name: new})
+    return dict(accounts) | {name: new}
 
 
 def without_account(accounts: Accounts, name: str) -> dict[str, Account]:
-    """Return a copy of `accounts` in which the account `name` is marked as removed.
-
-    Raises NotFound if there is no such account, and Refused if it is the last administrator.
-    """
+    """Return a copy of `accounts` in which the account `name` is marked as removed. Raises NotFound."""
     old = accounts.get(name)
     if old is None or not old.is_there:
         raise NO_SUCH_USER.error(name=name)
     gone = replace(old, role=AccessRole.NOBODY, secret="", revision=(old.removals + 1) * _REMOVAL)
-    return _require_admin(accounts, dict(accounts) | {name: gone})
+    return dict(accounts) | {name: gone}
 
 
 def merged(ours: Accounts, theirs: Accounts) -> dict[str, Account]:
@@ -146,13 +142,11 @@ def parse(text: str) -> dict[str, Account]:
     return {account.name: account for account in accounts}
 
 
-def _require_admin(before: Accounts, after: dict[str, Account]) -> dict[str, Account]:
-    """Return the accounts `after`, or raise Refused if they lack an administrator and `before` had one."""
-
-    def has_admin(accounts: Accounts) -> bool:
-        """Return whether any of `accounts` has the role of an administrator."""
-        return any(account.role is AccessRole.ADMIN for account in accounts.values())
-
-    if has_admin(before) and not has_admin(after):
-        raise LAST_ADMIN.error()
-    return after
+def loses_last_admin(before: Accounts, after: Accounts) -> bool:
+    """Return whether the change from `before` to `after` takes away the last administrator, or the last human one."""
+    old_admins, new_admins = (
+        [account for account in accounts.values() if account.role is AccessRole.ADMIN] for accounts in (before, after)
+    )
+    if any(not admin.is_program for admin in old_admins):
+        return all(admin.is_program for admin in new_admins)
+    return bool(old_admins) and not new_admins

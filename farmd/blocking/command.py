@@ -17,6 +17,7 @@ from farmd.config.farm.values import FarmConfig
 from farmd.findings.catalogue import blocking as catalogue
 from farmd.findings.catalogue.api import OUT_OF_RANGE
 from farmd.model.network.networks import PackedNetwork, contains, is_network, network_text, pack_network, pack_networks
+from farmd.model.plans import ChangePlan, Needs, PlanStep, Risk
 from farmd.model.refusals import MAX_BLOCKED, BlockResult, LeftOutData, SourceKind, SparedKind, source_text
 
 _MOST_NAME_CHARACTERS = 100
@@ -39,11 +40,27 @@ class BlockBody:
     lacks_line_end: bool = False
 
 
-def carry_out(body: BlockBody, by: str, config: FarmConfig, replica: BlockReplica) -> BlockResult:
-    """Check the user `by`'s request to block, allow or unblock networks, and apply it to this node's `replica`.
+@dataclass(frozen=True, slots=True)
+class BlockCommand:
+    """A request that has passed its checks."""
 
-    Entries of a file that overlap private, reserved or the site's own networks are left out. The result has the counts
-    and a sentence for the user; its `pending_nodes` is empty. Raises FarmError if the request is invalid or refused.
+    body: BlockBody
+    order: BlockOrder
+    left_out: Sequence[LeftOut]
+    hit_proxies: Sequence[str]
+
+    @property
+    def is_about_one(self) -> bool:
+        """Whether it names one network, rather than a list that has only one."""
+        return len(self.order.networks) == 1 and bool(
+            self.body.networks or self.order.source.kind is not SourceKind.LIST
+        )
+
+
+def checked(body: BlockBody, by: str, config: FarmConfig, replica: BlockReplica) -> BlockCommand:
+    """Check the user `by`'s request to block, allow or unblock networks. Raises FarmError if it is invalid or refused.
+
+    Entries of a file that overlap private, reserved or the site's own networks are left out.
     """
     if body.for_seconds is not None and not 0 < body.for_seconds <= MAX_S:
         raise OUT_OF_RANGE.error(name="for_seconds", text=body.for_seconds, span=f"whole number from 1 to {MAX_S:.0f}")
@@ -60,26 +77,66 @@ def carry_out(body: BlockBody, by: str, config: FarmConfig, replica: BlockReplic
     if hit_proxies and source.kind is SourceKind.JAIL and not body.force:
         raise catalogue.JAIL_BANS_PROXY.error(networks=some_of(hit_proxies))
 
-    dropped = 0
     if body.remove:
         networks = named | entries | remainders
         if not body.networks and body.file_entries is None and source.kind in (SourceKind.LIST, SourceKind.JAIL):
             networks = replica.held_by(source)
-        count = replica.unblock(BlockOrder(source, by, networks))
-        left_out = []
-    else:
-        entries.difference_update(overlap.entry for overlap in left_out if overlap.is_whole)
-        if not body.force:
-            _refuse_very_wide(body, named, entries)
-        networks = entries
-        networks.difference_update(overlap.entry for overlap in left_out)
-        networks.update(named, remainders)
-        if source.kind is SourceKind.LIST and not networks:
-            raise catalogue.LIST_EMPTY.error(name=source.name)
-        dropped = replica.block(BlockOrder(source, by, networks, body.for_seconds, body.lacks_line_end, body.force))
-        count = len(networks)
+        return BlockCommand(body, BlockOrder(source, by, networks), (), ())
+    entries.difference_update(overlap.entry for overlap in left_out if overlap.is_whole)
+    if not body.force:
+        _refuse_very_wide(body, named, entries)
+    networks = entries
+    networks.difference_update(overlap.entry for overlap in left_out)
+    networks.update(named, remainders)
+    if source.kind is SourceKind.LIST and not networks:
+        raise catalogue.LIST_EMPTY.error(name=source.name)
+    order = BlockOrder(source, by, networks, body.for_seconds, body.lacks_line_end, body.force)
+    return BlockCommand(body, order, left_out, hit_proxies)
 
-    if len(networks) == 1 and (named or source.kind is not SourceKind.LIST):
+
+def block_plan(command: BlockCommand) -> ChangePlan:
+    """Return the plan of `command`."""
+    body, networks, source = command.body, command.order.networks, command.order.source
+    subject = counted(len(networks), "address or network", "addresses and networks")
+    if command.is_about_one:
+        subject = network_text(next(iter(networks)))
+    if body.remove:
+        what, step = (
+            f"End the {'allowance' if body.allow else 'block'} of {subject}",
+            PlanStep("unblock", "All nodes drop it from their lists"),
+        )
+    elif body.allow:
+        what, step = f"Allow {subject}", PlanStep("allow", "All nodes let these clients pass, whatever blocks them")
+    else:
+        what, step = (
+            f"Block {subject}",
+            PlanStep("block", "All nodes refuse these clients, and reset their connections"),
+        )
+    steps = [step]
+    if source.kind is SourceKind.LIST and not body.remove:
+        steps.append(PlanStep("replace-list", f"The list {source.name} drops its other entries"))
+    if body.for_seconds and not body.remove:
+        steps.append(PlanStep("expire", f"That ends after {duration(body.for_seconds)}"))
+    risks = []
+    if command.hit_proxies:
+        text = f"All visitors who come through the trusted proxy at {some_of(command.hit_proxies)} are locked out"
+        risks.append(Risk("proxy-blocked", text, Needs.NOTHING))
+    return ChangePlan(what, tuple(steps), tuple(risks), basis=f"{body.name} {body.jail} {body.for_seconds}")
+
+
+def carry_out(command: BlockCommand, replica: BlockReplica) -> BlockResult:
+    """Apply `command` to this node's `replica`. Raises as `BlockReplica.block` does.
+
+    The result has the counts and a sentence for the user; its `pending_nodes` is empty.
+    """
+    body, left_out, hit_proxies = command.body, command.left_out, command.hit_proxies
+    source, networks = command.order.source, command.order.networks
+    if body.remove:
+        count, dropped = replica.unblock(command.order), 0
+    else:
+        count, dropped = len(networks), replica.block(command.order)
+
+    if command.is_about_one:
         text = _outcome_of_one(body, source, next(iter(networks)), count, replica)
     else:
         text = _outcome_of_many(body, source, count, dropped)

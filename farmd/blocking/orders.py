@@ -27,12 +27,10 @@ class BlockOrder:
     is_forced: bool = False
 
 
-def hold(ledger: BlockLedger, order: BlockOrder, node: str, now_ns: int) -> int:
-    """Enter a block or an allowance of the networks of `order` into `ledger`, as a change made on `node`.
+def check_hold(ledger: BlockLedger, order: BlockOrder) -> set[PackedNetwork]:
+    """Return the networks that `order` drops from its source, if that is a list.
 
-    If the source is a list, the order replaces it: returns how many networks the list has dropped, else 0. Raises
-    Refused, and changes nothing, if there would be too many networks, or if an order that is not forced looks like a
-    cut-off list.
+    Raises Refused if there would be too many networks, or if an order that is not forced looks like a cut-off list.
     """
     held = ledger.held_by(order.source)
     dropped = set(held - order.networks) if order.source.kind is SourceKind.LIST else set()
@@ -45,6 +43,16 @@ def hold(ledger: BlockLedger, order: BlockOrder, node: str, now_ns: int) -> int:
         freed = ledger.held_only_by(order.source, dropped)
         if (total := len(ledger.blocked) + len(order.networks - ledger.blocked) - len(freed)) > MAX_BLOCKED:
             raise TOO_MANY_BLOCKS.error(count=f"{total:,}", most=f"{MAX_BLOCKED:,}")
+    return dropped
+
+
+def hold(ledger: BlockLedger, order: BlockOrder, node: str, now_ns: int) -> int:
+    """Enter a block or an allowance of the networks of `order` into `ledger`, as a change made on `node`.
+
+    If the source is a list, the order replaces it: returns how many networks the list has dropped, else 0. Raises as
+    `check_hold` does, and then changes nothing.
+    """
+    dropped = check_hold(ledger, order)
     until_ns = FOR_GOOD if order.for_s is None else now_ns + order.for_s * 10**9
     dropped_count = len(dropped)
     ledger.order(BlockChange(now_ns, node, order.by, 0, dropped, order.source))

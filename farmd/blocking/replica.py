@@ -79,6 +79,11 @@ class BlockReplica:
         with self._locked_ledger() as ledger:
             return orders.hold(ledger, order, self._config.me.name, time.time_ns())
 
+    def check_block(self, order: BlockOrder) -> None:
+        """Raise what `block` would raise."""
+        with self._locked_ledger() as ledger:
+            orders.check_hold(ledger, order)
+
     def unblock(self, order: BlockOrder) -> int:
         """End the block or allowance that the source of `order` has on the order's networks.
 

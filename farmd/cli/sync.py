@@ -5,17 +5,22 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Annotated
 
 import typer
 
 from farmd.apps import layout
+from farmd.base.net.codec import from_json
+from farmd.cli.consent import plan_text
 from farmd.cli.session import Session, verb
 from farmd.config import stacks
 from farmd.findings.catalogue.applications import APPLICATION_ROLLS_BACK_ALONE
+from farmd.model.plans import ChangePlan
 from farmd.model.rolling import ReleaseOrder
 from farmd.operations import sync as operation
 from farmd.operations.deploy import publish_or_roll_back
+from farmd.operations.progress import Progress, Steps
 
 PathsArgument = Annotated[
     list[str] | None,
@@ -42,7 +47,7 @@ def _resolve_dot_paths(paths: list[str] | None) -> list[str]:
 def publish(
     session: Session,
     paths: PathsArgument = None,
-    dry_run: Annotated[bool, typer.Option("--dry-run", "-n", help="Only show what was changed")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", "-n", help="Only show what was changed, and the plan")] = False,
     message: NoteOption = "",
     accept: LossOption = None,
     scan: Annotated[
@@ -58,14 +63,29 @@ def publish(
 
     A folder that `farmctl deploy` fills is left alone, unless PATH names that very folder.
     """
-    if dry_run or together:
-        action = "compare" if dry_run else "publish"
+    if dry_run:
+        session.follow(_preview(session, _resolve_dot_paths(paths), accept, scan=scan, together=together))
+    elif together:
         session.follow(
-            operation.sync(session, action, _resolve_dot_paths(paths), note=message, accept=accept, scan=scan)
+            operation.sync(session, "publish", _resolve_dot_paths(paths), note=message, accept=accept, scan=scan)
         )
     else:
         order = ReleaseOrder("publish", _resolve_dot_paths(paths), note=message, accept=accept)
         session.follow(publish_or_roll_back(session, order, scan=scan))
+
+
+def _preview(
+    session: Session, paths: list[str], accept: list[str] | None, *, scan: bool, together: bool
+) -> Steps[None]:
+    """Yield the changes that a publication of `paths` would have, and then its plan."""
+    job = operation.FollowedJob(session, "compare", paths, accept=accept, scan=scan)
+    yield from job.follow()
+    result = job.result()
+    plan = session.client().plan("sync", paths=paths, accept=accept, prefers_turns=not together).data
+    if any(step["step"] == "changes" for step in job.steps):
+        yield Progress("plan", plan_text(from_json(ChangePlan, plan)), kind="result")
+    assert result.answer is not None
+    yield replace(result, answer={**result.answer, "data": {**result.answer["data"], "plan": plan}})
 
 
 def roll_back_release(

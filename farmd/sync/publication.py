@@ -52,11 +52,14 @@ class Publication:
         """For a request with a `roll`."""
 
     def compare(self) -> None:
-        """Report what `publish` would publish, and change nothing."""
+        """Report what `publish` would publish, and change nothing. Raises Refused as it would, after the report."""
         with self._node.locked(SyncWork.LOOKING, LOCK_S):
             for tree in self._trees:
                 self._report_changes(tree, self._changes_to_publish(tree))
                 self._report_deployed(tree)
+            for tree in self._trees:
+                self._refuse_lost_files(tree)
+                self._all.is_stale(tree)
 
     def publish(self) -> None:
         """Publish this node's changes in the requested paths as the next version on all nodes.
@@ -177,17 +180,19 @@ class Publication:
 
         Raises Refused if a directory has lost its files or is stale, unless the request accepts that.
         """
-        node = self._node
         changed = []
         for tree in self._trees:
-            node.tidy(tree)
-            record = node.ledger[tree.path]
-            if record.version and (loss := tree.live.loss(record)) and "empty" not in self._request.accept:
-                raise SYNC_SOURCE_LOST.error(path=tree.path, state=loss, me=node.me, accept="empty")
+            self._node.tidy(tree)
+            self._refuse_lost_files(tree)
             is_stale = self._all.is_stale(tree)
             if (changes := self._changes_to_publish(tree)) or is_stale:
                 changed.append((tree, changes))
         return changed
+
+    def _refuse_lost_files(self, tree: SharedTree) -> None:
+        record = self._node.ledger[tree.path]
+        if record.version and (loss := tree.live.loss(record)) and "empty" not in self._request.accept:
+            raise SYNC_SOURCE_LOST.error(path=tree.path, state=loss, me=self._node.me, accept="empty")
 
     def _needs_turns(self, changed: list[tuple[SharedTree, Changes]]) -> bool:
         """Return whether to publish node by node: programs must load the changes, and all paths can be rolled back."""

@@ -116,7 +116,7 @@ def _show_difference(session: Session, file: Path | None, confirm_s: int, *, alo
     ]
     notes = [answer.data.get("node_edit"), *others]
     try:
-        plan = client.plan_configuration(farm_toml=farm_toml, confirm_s=confirm_s, alone=alone).data
+        plan = client.plan("configure", farm_toml=farm_toml, confirm_s=confirm_s, alone=alone).data
     except FarmError:
         if answer.data["difference"]:  # The edit cannot be applied now, but its author wants to see it.
             print_note(printable(answer.data["difference"]))

@@ -88,6 +88,9 @@ def edit(
         if _read_files(folder) != original_files:
             kept = shutil.move(draft, tempfile.mkdtemp(prefix="farmctl-edit-"))
             raise MODULE_EDIT_OVERTAKEN.error(module=module, kept=kept)
+        if session.consenter is not None and session.consenter.is_dry_run:
+            with store.prepared(config, draft, macros, module, print_module_warning) as staged:
+                _show_plan(session, config, staged)
         with store.undone_if_refused(config, module):
             store.add(config, draft, macros, module, print_module_warning)
             session.follow(
@@ -127,6 +130,20 @@ def package(
         pack(_installed_folder(config, module), path)
     text = f"{path} is written. On another node: farmctl module add {path.name}"
     session.emit("ModuleFiles", {"path": str(path)}, text)
+
+
+def _show_plan(session: Session, config: Path, staged: Path) -> None:
+    """End a dry run with the plan to put the module in `staged` in the place of the one beside `config`."""
+    from dataclasses import replace
+
+    from farmd.config.farm import reader
+    from farmd.operations.change import patient_client
+    from farmd.revisions import folder
+
+    files = folder.read(reader.load(config))
+    others = {path: file for path, file in files.modules.items() if path.partition("/")[0] != staged.name}
+    edited = replace(files, modules=others | dict(folder.modules_in(staged.parent)))
+    patient_client(session).change_configuration(farm_toml=edited.farm_toml, modules=edited.encode()["modules"])
 
 
 def _installed_folder(config: Path, module: str) -> Path:

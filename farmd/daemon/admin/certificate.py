@@ -9,16 +9,18 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from functools import partial
 
 from farmd.base.errors import writing
 from farmd.base.places import CERTIFICATE, KEY, NAMED, NAMED_KEY
 from farmd.config.farm.values import FarmConfig
+from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
-from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.admin import CERTIFICATE_INVALID, CERTIFICATE_KEY_DIFFERS
 from farmd.findings.catalogue.configuration import AUTHORITY_EXPIRES, CONSOLE_CERTIFICATE_EXPIRES
 from farmd.joining import certificates, founding
 from farmd.model.answers import Operation
+from farmd.model.plans import ChangePlan, PlanStep
 from farmd.revisions.files import AUTHORITY, AUTHORITY_KEY
 
 _WARNED_DAYS = 30
@@ -36,7 +38,7 @@ class ServerCertificate(Controller):
     def __init__(self, config: FarmConfig, emit: EmitEvent) -> None:
         """Declare the route that stores the console's certificate, and renew this node's own at once if needed."""
         super().__init__(emit)
-        self.routes = (ApiRoute("/v1/certificate", "Operation", self._take_named, "POST"),)
+        self.routes = (ChangeRoute("/v1/certificate", "Operation", self._take_named),)
         self._config = config
         self._folder = config.path.absolute().parent
         self._address = str(config.me.addresses[0])
@@ -70,7 +72,7 @@ class ServerCertificate(Controller):
                     )
         return ControllerStatus(findings=findings)
 
-    async def _take_named(self, *, chain: str, key: str) -> Operation:
+    async def _take_named(self, *, chain: str, key: str) -> Prepared:
         """Store the certificate that the console shows to browsers that ask for a host name. Both are in PEM."""
         try:
             key_matches = certificates.belong_together(chain, key)
@@ -78,6 +80,12 @@ class ServerCertificate(Controller):
             raise CERTIFICATE_INVALID.error(cause=error) from error
         if not key_matches:
             raise CERTIFICATE_KEY_DIFFERS.error()
+        me = self._config.me.name
+        step = PlanStep("certificate", f"The console of {me} shows it to browsers that use a host name", me)
+        plan = ChangePlan(f"Give the console of {me} a new certificate", (step,))
+        return Prepared(plan, partial(self._store_named, chain, key))
+
+    async def _store_named(self, chain: str, key: str) -> Operation:
         with writing(self._folder, "Make room there"):
             await asyncio.to_thread(founding.write_for_web, self._folder, {NAMED_KEY: key, NAMED: chain})
         return Operation(accepted=True, text="the console shows this certificate to browsers that use a host name")

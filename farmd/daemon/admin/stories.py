@@ -22,6 +22,7 @@ from farmd.base.files.durable import replace_file
 from farmd.client import Answer
 from farmd.compat.stories import completed_story
 from farmd.config.farm.values import FarmConfig
+from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.context import DaemonContext
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, ControllerStatus, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
@@ -36,6 +37,7 @@ from farmd.findings.catalogue.admin import (
 from farmd.findings.catalogue.other_systems import RECIPIENTS_REFUSED
 from farmd.host.processes import up_since_ms
 from farmd.model.answers import EventData, FarmStatus, Operation, TestimonyData
+from farmd.model.plans import ChangePlan, PlanStep
 from farmd.model.runtime.events import EventType, MirrorEventType, ModuleEventType
 from farmd.model.storydata import WHOLE_CLUSTER, BudgetPart, StoryData, StoryList, StoryRow, text_of, with_sentences
 from farmd.stories.book import BEFORE_MS, LEAVES, LONGEST_MS, QUIET_MS, Draft, StoryBook, has_gone_again
@@ -69,7 +71,7 @@ class Stories(Controller):
         super().__init__()
         self.routes = (
             ApiRoute("/v1/stories", "StoryList", self._list),
-            ApiRoute("/v1/stories/test", "Operation", self._test, "POST"),
+            ChangeRoute("/v1/stories/test", "Operation", self._test),
             ApiRoute("/v1/stories/{story}", "Story", self._show),
             ApiRoute("/v1/testimony", "Testimony", self._testify),
         )
@@ -445,10 +447,15 @@ class Stories(Controller):
         )
         return TestimonyData(now_ms=now_ms, up_since_ms=up_since_ms(), events=events[-_MOST_EVENTS:])
 
-    async def _test(self, body: NoBody) -> Operation:
+    async def _test(self, body: NoBody) -> Prepared:
         """Send a test notification by mail and to the webhooks."""
         if self._config.notify is None:
             raise NOTIFY_NOT_CONFIGURED.error()
+        me = self._config.me.name
+        step = PlanStep("notify", f"{me} sends a test message to each recipient of [notify] in farm.toml", me)
+        return Prepared(ChangePlan("Test the notifications", (step,)), self._send_test)
+
+    async def _send_test(self) -> Operation:
         me = self._config.me.name
         now_ms = _now_ms()
         draft = Draft("", "", (me,), now_ms, now_ms, ordered=True, is_over=True)

@@ -5,9 +5,12 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
+
+from starlette.requests import Request
 
 from farmd.access import accounts, secrets
 from farmd.access.accounts import Account, Accounts, TokenLimits
@@ -15,12 +18,15 @@ from farmd.access.authenticator import Authenticator, token_text
 from farmd.base.clock import utc_of_s
 from farmd.base.errors import BadRequest, reason
 from farmd.config.durations import MAX_S
+from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.controller import Controller, EmitEvent
 from farmd.daemon.runtime.merged_list import ListBody, ListFormat, MergedList
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
+from farmd.findings.catalogue.accounts import LAST_ADMIN
 from farmd.findings.catalogue.api import NOT_A_ROLE, OUT_OF_RANGE, VALUE_MISSING
 from farmd.model.answers import Operation
+from farmd.model.plans import ChangePlan, PlanStep, Risk
 from farmd.model.runtime.callers import AccessRole
 
 FILE = "accounts.json"
@@ -42,8 +48,8 @@ class Users(Controller):
         admin = AccessRole.ADMIN
         self.routes = (
             ApiRoute("/v1/users", "UserList", self._list, "GET", admin),
-            ApiRoute("/v1/users/{user}", "User", self._change, "PUT", admin),
-            ApiRoute("/v1/users/{user}", "Operation", self._remove, "DELETE", admin),
+            ChangeRoute("/v1/users/{user}", "User", self._change, "PUT", admin),
+            ChangeRoute("/v1/users/{user}", "Operation", self._remove, "DELETE", admin),
             ApiRoute("/v1/accounts", "Accounts", self._give, "GET", admin),
             ApiRoute("/v1/accounts", "Operation", self._take, "POST", admin, is_command=False),
         )
@@ -62,6 +68,7 @@ class Users(Controller):
 
     async def _change(
         self,
+        request: Request,
         user: str,
         *,
         role: str | None = None,
@@ -69,7 +76,7 @@ class Users(Controller):
         token: bool = False,
         application: str = "",
         expires_seconds: int | None = None,
-    ) -> Mapping[str, Any]:
+    ) -> Prepared:
         """Add an account, or give it another role, password or token.
 
         A token may be only for deploying one `application`, and may expire. An application's token always does.
@@ -90,21 +97,57 @@ class Users(Controller):
             limits = TokenLimits(application, int(time.time()) + lasts_s if lasts_s else 0)
             new_token, secret = secrets.new_token(limits)
             role = role or (AccessRole.MONITOR if application else None)
-        await self.accounts.publish(
-            accounts.with_account(self._guard.accounts, user, AccessRole(role) if role else None, secret)
-        )
-        account = self._guard.accounts[user]
-        rights = f"use the cluster, with the role {account.role}"
-        if account.limits.application:
-            rights = f"deploy {account.limits.application}"
-        self._emit("user.changed", f"{user} may {rights}", {"user": user})
-        return _described(account) | {"token": token_text(user, new_token) if new_token else ""}
+        new_role = AccessRole(role) if role else None
+        old = self._guard.accounts.get(user)
 
-    async def _remove(self, user: str) -> Operation:
+        def edit(present: Accounts) -> Accounts:
+            return accounts.with_account(present, user, new_role, secret)
+
+        def conclude() -> Mapping[str, Any]:
+            account = self._guard.accounts[user]
+            self._emit("user.changed", f"{user} may {_rights(account)}", {"user": user})
+            return _described(account) | {"token": token_text(user, new_token) if new_token else ""}
+
+        new = edit(self._guard.accounts)[user]
+        what = f"Change the account {user}" if old and old.is_there else f"Add the account {user}"
+        plan = ChangePlan(what, _steps(old, new), basis=f"{new.role} {new.limits.application} {expires_seconds}")
+        return self._prepared(request, plan, edit, conclude)
+
+    async def _remove(self, request: Request, user: str) -> Prepared:
         """Remove an account from all nodes, which ends its sessions."""
-        await self.accounts.publish(accounts.without_account(self._guard.accounts, user))
-        self._emit("user.removed", f"{user} may not use the cluster any more", {"user": user})
-        return Operation(accepted=True, text=f"{user} may not log in any more; open sessions have ended")
+
+        def conclude() -> Operation:
+            self._emit("user.removed", f"{user} may not use the cluster any more", {"user": user})
+            return Operation(accepted=True, text=f"{user} may not log in any more; open sessions have ended")
+
+        step = PlanStep("remove-user", f"{user} may not use the cluster any more, and all open sessions end")
+        plan = ChangePlan(f"Remove the account {user}", (step,))
+        return self._prepared(request, plan, lambda present: accounts.without_account(present, user), conclude)
+
+    def _prepared(
+        self,
+        request: Request,
+        plan: ChangePlan,
+        edit: Callable[[Accounts], Accounts],
+        conclude: Callable[[], Mapping[str, Any]],
+    ) -> Prepared:
+        """Return the change that `edit` makes to the accounts. `conclude` logs it afterwards, and returns the answer.
+
+        Only root on a node may take the last administrator away, because only root could then add another.
+        """
+        edited = edit(self._guard.accounts)
+        if accounts.loses_last_admin(self._guard.accounts, edited):
+            caller = self._guard.accounts.get(request.state.caller.account)
+            if "authorization" in request.headers and caller is not None and caller.is_there:
+                raise LAST_ADMIN.error()
+            risk = Risk("last-admin", "No person is an admin afterwards. `farmctl user add` on a node makes a new one")
+            plan = replace(plan, risks=(risk,), ident="")
+
+        async def run() -> Mapping[str, Any]:
+            await self.accounts.publish(edited)
+            return conclude()
+
+        return Prepared(plan, run)
 
     async def _give(self) -> Mapping[str, Any]:
         """Return this node's serialized list of accounts, for another node to merge."""
@@ -118,6 +161,26 @@ class Users(Controller):
     def _use_accounts(self, stored: Accounts) -> None:
         """Let the `stored` accounts decide who may use this node."""
         self._guard.accounts = stored
+
+
+def _steps(old: Account | None, new: Account) -> tuple[PlanStep, ...]:
+    """Return the steps from the account `old` to `new`."""
+    if old is None or not old.is_there:
+        return (PlanStep("add-user", f"{new.name} may {_rights(new)}"),)
+    steps = []
+    if _rights(new) != _rights(old):
+        steps.append(PlanStep("set-role", f"From now on {new.name} may {_rights(new)}"))
+    if new.secret != old.secret and new.is_program:
+        steps.append(PlanStep("set-token", f"{new.name} gets a new token, and its old one stops working"))
+    elif new.secret != old.secret:
+        steps.append(PlanStep("set-password", f"{new.name} gets a new password, and all open sessions end"))
+    return tuple(steps)
+
+
+def _rights(account: Account) -> str:
+    if account.limits.application:
+        return f"deploy {account.limits.application}"
+    return f"use the cluster, with the role {account.role}"
 
 
 def _described(account: Account) -> dict[str, Any]:

@@ -21,17 +21,20 @@ from farmd.base.net.codec import to_json
 from farmd.config.farm import reader
 from farmd.config.farm.values import Delivery, FarmConfig, Member
 from farmd.daemon.changes.coordinator import ChangeCoordinator
+from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.controller import Controller, EmitEvent
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.api import NO_AUTHORITY_KEY, NO_SUCH_MEMBER
 from farmd.findings.catalogue.founding import NEW_SERVER_BEHIND_ROUTER
 from farmd.findings.catalogue.member_commands import ALREADY_A_MEMBER, CLUSTER_FULL, TOKEN_INVALID, VERSION_DIFFERS
+from farmd.findings.catalogue.operations import NODE_NOT_LOST
 from farmd.joining import echo, farm_text, frames, network
 from farmd.joining.caller import PORT
 from farmd.joining.farm_text import NewMember
 from farmd.joining.token import VALID_S, JoinToken
 from farmd.model.answers import Operation
 from farmd.model.cluster.nodes import MAX_NODES, Role
+from farmd.model.plans import ChangePlan, Needs, PlanStep, Risk
 from farmd.model.runtime.callers import AccessRole
 from farmd.revisions.files import AUTHORITY, AUTHORITY_KEY, ClusterFiles
 from farmd.revisions.revision import Revision
@@ -64,7 +67,7 @@ class ClusterAdmission(Controller):
         super().__init__(emit)
         self.name = "admission"
         self.routes = (
-            ApiRoute("/v1/invitations", "Invitation", self._invite, "POST"),
+            ChangeRoute("/v1/invitations", "Invitation", self._invite),
             ApiRoute("/v1/join", "MeetingPoint", self._meet, least=AccessRole.NOBODY),
             ApiRoute("/v1/join", "Admission", self._join, "POST", AccessRole.NOBODY, is_command=False),
             ApiRoute("/v1/join/members", "MemberAddresses", self._members, "POST", AccessRole.NOBODY, is_command=False),
@@ -77,19 +80,30 @@ class ClusterAdmission(Controller):
         self._invitations = config.run_dir / "invitations"
         self._one_at_a_time = asyncio.Lock()
 
-    async def _invite(self, *, replaced: str = "", alone: bool = False) -> Mapping[str, Any]:
+    async def _invite(self, *, replaced: str = "", alone: bool = False) -> Prepared:
         """Create a token with which one server may join. `Invitation` explains the fields."""
         config, files = await asyncio.to_thread(self._coordinator.newest_config), self._coordinator.newest().files
         if AUTHORITY_KEY not in files.keys:
             raise NO_AUTHORITY_KEY.error(file=self._path.with_name(AUTHORITY_KEY))
-        if replaced and config.member(replaced) is None:
-            raise NO_SUCH_MEMBER.error(name=replaced)
-        token = JoinToken.new(files.keys[AUTHORITY])
-        self._write_invitations(
-            {**self._read_invitations(), _hash(token.secret): Invitation(boot_ns() + VALID_S * 10**9, replaced, alone)}
-        )
-        self._emit("cluster.invited", f"a server may join within {VALID_S // 60} minutes")
-        return {"address": str(config.me.addresses[0]), "token": token.render(), "valid_s": VALID_S}
+        risks = []
+        if replaced:
+            if (member := config.member(replaced)) is None:
+                raise NO_SUCH_MEMBER.error(name=replaced)
+            if member.id in await self._coordinator.heard():
+                raise NODE_NOT_LOST.error(node=replaced, state="running")
+            risks.append(Risk("node-replaced", f"The server that joins takes the place of {replaced} for good"))
+        if alone:
+            risks.append(Risk("joins-alone", "The server joins even if most nodes cannot be reached", Needs.NOTHING))
+        step = PlanStep("invite", f"Whoever has the token may join one server, within {VALID_S // 60} minutes")
+
+        async def issue_token() -> Mapping[str, Any]:
+            token = JoinToken.new(files.keys[AUTHORITY])
+            invitation = Invitation(boot_ns() + VALID_S * 10**9, replaced, alone)
+            self._write_invitations({**self._read_invitations(), _hash(token.secret): invitation})
+            self._emit("cluster.invited", f"a server may join within {VALID_S // 60} minutes")
+            return {"address": str(config.me.addresses[0]), "token": token.render(), "valid_s": VALID_S}
+
+        return Prepared(ChangePlan("Invite a server", (step,), tuple(risks), basis=replaced), issue_token)
 
     async def _meet(self) -> Mapping[str, Any]:
         """Return the port on which this node will call a joining server, and the cluster's forwarding mode."""

@@ -9,6 +9,7 @@ import os
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -26,7 +27,9 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
 from farmd.config.shared_paths import SYNC_PORT
+from farmd.daemon.modules.sync_plans import LOSSES, sync_plan
 from farmd.daemon.policy.eligibility import MET, Condition, unknown, unmet
+from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.context import DaemonContext
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
 from farmd.daemon.runtime.eligibility import Eligibility
@@ -46,6 +49,7 @@ from farmd.findings.finding import Finding, Severity
 from farmd.host.launch import LastingProcess
 from farmd.joining import certificates, founding
 from farmd.model.cluster.nodes import Role
+from farmd.model.plans import Consent
 from farmd.model.runtime.callers import AccessRole
 from farmd.model.runtime.events import EventType
 from farmd.model.sync import CONSOLE_LINK, SyncData
@@ -56,7 +60,6 @@ from farmd.sync.settings import SyncSettings
 UNIT = "farm-sync.service"
 _CONDITION = "shared-paths"
 _ACTIONS = ("publish", "compare", "rollback", "discard", "deploy", "clear", "describe")
-_LOSSES = ("overwrite", "empty", "stale", "unhealthy")
 _LONGEST_CAUSE = 500
 _ANSWER_S = 2.0
 _ENGINE_S = 0.02
@@ -85,7 +88,7 @@ class SharedPaths(Controller):
         super().__init__(daemon.emit)
         self.routes = (
             ApiRoute("/v1/sync", "Sync", self._get),
-            ApiRoute("/v1/sync", "SyncJob", self._begin, "POST"),
+            ChangeRoute("/v1/sync", "SyncJob", self._begin),
             ApiRoute("/v1/sync/jobs/{job}", "SyncJob", self._job, least=AccessRole.ADMIN),
             ApiRoute("/v1/sync/jobs/{job}", "SyncJob", self._steer, "POST", is_command=False),
             ApiRoute("/v1/sync/history", "SyncHistory", self._history),
@@ -266,12 +269,15 @@ class SharedPaths(Controller):
                 raise self._process.not_running_error()
         return self._data()
 
+    def _refuse_unless_shared(self) -> None:
+        if not any(self._settings.holds(self._config.me.name, shared_path) for shared_path in self._settings.shared):
+            raise NOTHING_IS_SHARED.error(me=self._config.me.name)
+
     async def _call_agent(self, call: calls.SyncAgentCall[Any]) -> Mapping[str, Any]:
         """Send `call` to the sync agent and return its answer. Raises FarmError if nothing is shared or it is not
         ready.
         """
-        if not any(self._settings.holds(self._config.me.name, shared_path) for shared_path in self._settings.shared):
-            raise NOTHING_IS_SHARED.error(me=self._config.me.name)
+        self._refuse_unless_shared()
         if isinstance(call, calls.BeginSyncJob) and not self._is_ready:
             raise SYNC_AGENT_STARTING.error(me=self._config.me.name)
         answer = await call.send(self._process.ask, within_s=_ANSWER_S * self._config.timing.slack)
@@ -279,10 +285,11 @@ class SharedPaths(Controller):
 
     async def _begin(
         self,
+        request: Request,
+        consent: Consent,
         *,
         action: str = "publish",
         paths: list[str] | None = None,
-        accept: list[str] | None = None,
         note: str = "",
         scan: bool = False,
         version: int = 0,
@@ -291,15 +298,15 @@ class SharedPaths(Controller):
         roll: str = "",
         prefers_turns: bool = False,
         is_exact: bool = False,
-    ) -> Mapping[str, Any]:
+    ) -> Prepared:
         """Start a job on shared paths: publish, compare, rollback, discard or deploy.
 
         The caller then polls the job until it is over. `SyncRequest` explains the other fields.
         """
-        accept = [str(word) for word in accept or ()]
-        for name, words, known in (("action", [action], _ACTIONS), ("accept", accept, _LOSSES)):
-            if unknown := [word for word in words if word not in known]:
-                raise UNKNOWN_SYNC_WORD.error(name=name, word=repr(unknown[0]), known=known)
+        if action not in _ACTIONS:
+            raise UNKNOWN_SYNC_WORD.error(name="action", word=repr(action), known=_ACTIONS)
+        self._refuse_unless_shared()
+        accept = [code for code in consent.accept if code in LOSSES]
         paths = [str(path) for path in paths or ()]
         if source and action not in ("deploy", "compare"):
             raise UNKNOWN_SYNC_WORD.error(name="action", word=f"{action!r} with a source", known=["deploy"])
@@ -307,7 +314,9 @@ class SharedPaths(Controller):
         sync_request = calls.SyncRequest(
             paths, accept, note[:200], by, scan, version, source, owner, roll, prefers_turns, is_exact
         )
-        return await self._call_agent(calls.BeginSyncJob(action, sync_request))
+        is_in_operation, newest = "farmd-operation" in request.headers, self._data()["version"]
+        plan = sync_plan(action, sync_request, self._config.me.name, newest, is_in_operation=is_in_operation)
+        return Prepared(plan, partial(self._call_agent, calls.BeginSyncJob(action, sync_request)))
 
     async def _job(self, request: Request, job: str) -> Mapping[str, Any]:
         """Return the steps of a sync job, skipping the first `after`. Waits up to a second for a new step."""

@@ -6,17 +6,18 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import closing, suppress
-from functools import cache
+from functools import cache, partial
 from itertools import cycle
 
 from starlette.requests import Request
 
 from farmd.base.errors import FarmError, reason
 from farmd.base.phrases import listed
-from farmd.blocking.command import BlockBody, carry_out
+from farmd.blocking.command import BlockBody, BlockCommand, block_plan, carry_out, checked
 from farmd.blocking.replica import BlockReplica, ChangesPage, addresses_in
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.daemon.network.client_sockets import ClientSockets
+from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute, Query
@@ -60,7 +61,7 @@ class ClientBlocks(Controller):
         super().__init__()
         self.routes = (
             ApiRoute("/v1/blocks", "BlockList", self._list),
-            ApiRoute("/v1/blocks", "BlockResult", self._change, "POST", AccessRole.CONTROL),
+            ChangeRoute("/v1/blocks", "BlockResult", self._change, "POST", AccessRole.CONTROL),
             ApiRoute("/v1/blocks/changes", "BlockChanges", self._page),
             ApiRoute("/v1/blocks/news", "Operation", self._take_news, "POST", is_command=False),
         )
@@ -177,14 +178,19 @@ class ClientBlocks(Controller):
             allowed=[hold for hold in holds if hold["source"] is SourceKind.ALLOWED],
         )
 
-    async def _change(self, request: Request, body: BlockBody) -> BlockResult:
+    async def _change(self, request: Request, body: BlockBody) -> Prepared:
         """Block or unblock networks, and answer when the reachable nodes have done so."""
         if self._config.delivery is Delivery.EXTERNAL and not body.remove:
             raise blocking.BLOCKS_NEED_FILTER.error()
+        if body.file_entries:
+            self._note_own_addresses()
+        command = await asyncio.to_thread(checked, body, request.state.caller.name, self._config, self.replica)
+        trial = None if body.remove else partial(asyncio.to_thread, self.replica.check_block, command.order)
+        return Prepared(block_plan(command), partial(self._carry_out, command), trial)
+
+    async def _carry_out(self, command: BlockCommand) -> BlockResult:
         try:
-            if body.file_entries:
-                self._note_own_addresses()
-            result = await asyncio.to_thread(carry_out, body, request.state.caller.name, self._config, self.replica)
+            result = await asyncio.to_thread(carry_out, command, self.replica)
             self._untold |= (away := await self._silent_peers())
             await asyncio.gather(self._try_save(), *map(self._notify_peer, set(self._nodes.others) - away))
         finally:

@@ -12,7 +12,10 @@ ACCOUNT_OF_OTHER_KIND = refusal(
     "Choose another name, or first run `farmctl user remove {name}`",
 )
 LAST_ADMIN = refusal(
-    "last-admin", "this change", "nobody would be an admin any more", "Make somebody else an admin first"
+    "last-admin",
+    "this change",
+    "no person would be an admin any more",
+    "Make another person an admin first, or run farmctl on a node",
 )
 ACCOUNT_EXISTS = ACCOUNT_OF_OTHER_KIND.variant(
     about="{name}", text="an account of this name exists already", remedy="Press Change in its line"

@@ -154,7 +154,7 @@ class Newcomer:
         self.admission: Any = ClusterAdmission(self.keeper, config, lambda *_: None)
 
     async def join(self, **how: Any) -> None:
-        invited = await self.admission._invite(**how)
+        invited = await (await self.admission._invite(**how)).run()
         new = {"name": "new", "address": "192.0.2.40", "version": __version__}
         await self.admission._join(secret=JoinToken.parse(invited["token"]).secret.hex(), **new)
 

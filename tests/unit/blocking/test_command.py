@@ -7,7 +7,7 @@ from ipaddress import IPv4Network, ip_network
 
 import pytest
 
-from farmd.blocking.command import BlockBody, carry_out
+from farmd.blocking.command import BlockBody, carry_out, checked
 from farmd.blocking.replica import BlockReplica
 from farmd.blocking.screening import SparedNetworks
 from farmd.compat.block_sources import send_block
@@ -39,7 +39,7 @@ class Node:
         self.replica = BlockReplica(self.config)
 
     def ask(self, *networks, by="ann", **fields):
-        return carry_out(BlockBody(list(networks), **fields), by, self.config, self.replica)
+        return carry_out(checked(BlockBody(list(networks), **fields), by, self.config, self.replica), self.replica)
 
     def refuses(self, client):
         return self.replica.block_of(pack_network(client)) is not None

@@ -28,7 +28,6 @@ from farmd.daemon.admin.certificate import ServerCertificate
 from farmd.daemon.api import server as api
 from farmd.daemon.runtime.events import EventLog, command_context
 from farmd.findings.catalogue.accounts import (
-    LAST_ADMIN,
     PASS_EXPIRED,
     PASS_OF_OTHER_KEY,
     PASSWORD_TOO_SHORT,
@@ -157,15 +156,6 @@ def test_changes_on_a_node_that_was_cut_off_bring_no_removed_account_back() -> N
 
         here = accounts.with_account(gone, "old", AccessRole.MONITOR, "new")
         assert accounts.merged(gone, here) == accounts.merged(cut_off, here) == here
-
-
-def test_the_last_admin_stays() -> None:
-    start = {"ops": Account("ops", AccessRole.ADMIN, "x", 1)}
-
-    with raises_kind(LAST_ADMIN):
-        accounts.without_account(start, "ops")
-    with raises_kind(LAST_ADMIN):
-        accounts.with_account(start, "ops", AccessRole.CONTROL, None)
 
 
 def test_who_guesses_has_to_wait_and_others_have_not() -> None:

@@ -62,7 +62,7 @@ class Farm(InProcessApi):
         self.answers[node, "/v1/mirrors/db"] = {"generation": "3", "role": role, "peer": {"connected": is_connected}}
 
     def risks(self, **order):
-        return {risk["code"]: risk["needs"] for risk in self.client.plan_configuration(**order).data["risks"]}
+        return {risk["code"]: risk["needs"] for risk in self.client.plan("configure", **order).data["risks"]}
 
     def refuses(self, kind, **order):
         before = self.revision
@@ -82,7 +82,7 @@ def test_a_plain_apply_needs_no_consent_and_its_dry_run_shows_the_plan_of_the_ap
     code, printed, _ = farm.farmctl("apply --dry-run --json")
     data = json.loads(printed)["data"]
 
-    assert (code, farm.revision, data["plan"]) == (0, 1, farm.client.plan_configuration().data)
+    assert (code, farm.revision, data["plan"]) == (0, 1, farm.client.plan("configure").data)
     assert "+# edited" in data["difference"]
     assert [step["code"] for step in data["plan"]["steps"]] == ["change-module"]
     assert "+# edited" in farm.farmctl("apply --dry-run")[1]
@@ -176,7 +176,7 @@ def test_alone_has_its_risks(farm):
 
 
 def test_a_plan_is_stale_after_another_revision(farm):
-    seen = farm.client.plan_configuration(module="jobs").data["ident"]
+    seen = farm.client.plan("configure", module="jobs").data["ident"]
     farm.client.change_configuration(module="more", module_toml=JOBS.replace("jobs", "more"))
 
     farm.refuses(PLAN_STALE, module="jobs", yes=True, plan=seen)
@@ -190,7 +190,7 @@ def test_a_plan_is_refused_by_another_node_as_its_run_would_be(farm, monkeypatch
     monkeypatch.setattr(farm.cluster.keepers["node1"], "lock", refuse)
 
     with raises_kind(CHANGE_UNDER_WAY):
-        farm.client.plan_configuration(module="jobs")
+        farm.client.plan("configure", module="jobs")
     farm.refuses(CHANGE_UNDER_WAY, module="jobs")
     farm.refuses(CHANGE_UNDER_WAY, module="jobs", yes=True)
 
@@ -238,4 +238,4 @@ def test_a_dry_run_shows_an_edit_that_must_wait_for_a_confirmation_and_is_refuse
 
     assert (code, "+# edited" in errors) == (farm.farmctl("apply")[0], True)
     assert code != 0
-    assert [step["code"] for step in farm.client.plan_configuration(confirm=True).data["steps"]] == ["confirm"]
+    assert [step["code"] for step in farm.client.plan("configure", confirm=True).data["steps"]] == ["confirm"]
