@@ -34,7 +34,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=4)
     rounds = parser.parse_args().rounds
-    commands = {"deploy": f"farmctl deploy /srv/release --to {CODE}", "rollback": "farmctl rollback release"}
+    commands = {"deploy": f"farmctl deploy /srv/release --to {CODE}", "rollback": "farmctl rollback release --yes"}
     seconds: dict[str, list[float]] = {name: [] for name in commands}
     with reference_site() as site, site.crowd() as crowd:
         site.write("node1", {f"/srv/release/{path}": text for path, text in release_files("v2").items()})

@@ -113,7 +113,7 @@ def test_a_publication_reaches_all_visitors_and_so_does_its_rollback(lab, visito
     must(lab, "node2", f"echo second >{PAGE}.new; mv {PAGE}.new {PAGE}; farmctl sync")
     assert visitors.pages() == {"second"}
 
-    must(lab, "node3", "farmctl rollback release")
+    must(lab, "node3", "farmctl rollback release --yes")
     assert visitors.pages() == {"first"}
 
 
@@ -127,7 +127,7 @@ def test_a_broken_release_reaches_no_visitor_and_a_good_one_reaches_all(lab, vis
     assert {visit.error or visit.page for visit in visitors.take()} <= {"first"}
     must(lab, "node1", f"cd /var/tmp/release; echo released >index.html; chmod 644 index.html; {deploy}")
     assert visitors.pages() == {"released"}
-    must(lab, "node2", "farmctl rollback release")
+    must(lab, "node2", "farmctl rollback release --yes")
     assert runs_of_postgresql(commits) == 1
 
 

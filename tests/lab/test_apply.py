@@ -117,7 +117,7 @@ def test_who_was_away_has_it_before_it_serves_and_can_be_rolled_back(farm: Farm)
     with_port(farm, "node3", 8013)
     assert "an edit that is not in force" in ctl(farm, "node3", "rollback").stderr
     file_of(farm, "node3").write_text(applied_text)
-    assert ctl(farm, "node3", "rollback").returncode == 0
+    assert ctl(farm, "node3", "rollback", "--yes").returncode == 0
     farm.wait("it is gone everywhere", lambda: not any(8003 in ports(farm, node) for node in NODES), seconds=PATIENCE_S)
 
 

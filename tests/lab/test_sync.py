@@ -81,7 +81,7 @@ def test_farmctl_publishes_without_moving_a_client_and_rolls_back_node_by_node(f
     farm.lab.start("node3")
     farm.wait("it is back", lambda: farm.lab.api("node3").sync().data["version"] == 2)
     assert farm.status("node1")["view"]["epoch"] == epoch
-    assert "(node 3 of 3)" in farmctl(farm, "node3", "rollback", "release").stderr
+    assert "(node 3 of 3)" in farmctl(farm, "node3", "rollback", "release", "--yes").stderr
 
     assert [page.read_text() for page in pages] == ["first"] * 3
     assert "rollback to 1" in must(farm, "node1", "history")
@@ -148,14 +148,15 @@ def test_a_rollback_of_the_configuration_after_a_publication_asks_a_person_and_w
         return "[[shared]]" in (home(farm, "node1") / "farm.toml").read_text()
 
     offered = at_a_terminal(farm, "\n", "rollback")
-    assert (offered.returncode != 0, "back to release-1" in " ".join(offered.stderr.split())) == (True, True), offered
+    assert (offered.returncode != 0, "back to version 1" in " ".join(offered.stderr.split())) == (True, True), offered
 
     declined = at_a_terminal(farm, "\n", "rollback", "config")
     shown = " ".join(declined.stderr.split())
     assert (declined.returncode != 0, is_shared()) == (True, True), declined
     assert all(words in shown for words in ("-[[shared]]", "config-1", advice)), shown
 
-    script = farmctl(farm, "node1", "rollback")
+    assert (farmctl(farm, "node1", "rollback").returncode, is_shared()) == (8, True)
+    script = farmctl(farm, "node1", "rollback", "--yes")
     assert (script.returncode, is_shared(), advice in " ".join(script.stderr.split())) == (0, False, True), script
 
     agreed = at_a_terminal(farm, "y\n", "rollback")

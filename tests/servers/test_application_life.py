@@ -152,7 +152,7 @@ def test_a_rollback_brings_back_the_commands_hosts_and_workers(cluster):
     assert cluster.get("store", "/static/note") == "app-shop 200"
     assert (sum(cluster.count("sleep 1001")), cluster.count("sleep 1002")) == (1, [1, 1])
 
-    assert "migrating" not in cluster.must("farmctl rollback release shop", "node2")
+    assert "migrating" not in cluster.must("farmctl rollback release shop --yes", "node2")
 
     assert (cluster.get("shop"), cluster.get("store")[-3:]) == ("v1 app-shop 200", "404")
     assert cluster.count("sleep (100.|infinity)") == [0, 0]

@@ -85,7 +85,7 @@ def test_declaring_the_folder_as_uploads_takes_every_nodes_files_to_all(cluster)
 
 
 def test_a_rollback_lets_the_old_release_write_again_and_keeps_the_uploads(cluster):
-    cluster.must("farmctl rollback release shop", "node2")
+    cluster.must("farmctl rollback release shop --yes", "node2")
 
     assert [cluster.store("node3", name) for name in ("exports/a", "media/back")] == [200, 200]
     assert cluster.get("node3", "/media/node1", 20001) == (200, "media/node1")

@@ -161,7 +161,7 @@ class Releases:
         assert timed(self.site, stage(self.site, self.application, is_broken=True)[1]).returncode == 1
 
     def rollback(self):
-        assert timed(self.site, "farmctl rollback release", "node2").returncode == 0
+        assert timed(self.site, "farmctl rollback release --yes", "node2").returncode == 0
         self.history.append(self.history[-2])
 
     def hung_up(self, signal="HUP", at=LAST_TURN):
@@ -201,7 +201,10 @@ def test_ten_operations_fail_no_request_and_repeat_no_post(site, application):
 def test_chromium_and_its_streams_go_through_a_release_and_back(site):
     site.write("node1", {f"/srv/shop/{path}": text for path, text in release_files("v2").items()})
     with site.chromium() as tab:
-        for command, release in ((f"farmctl deploy /srv/shop --to {CODE}", "v2"), ("farmctl rollback release", "v1")):
+        for command, release in (
+            (f"farmctl deploy /srv/shop --to {CODE}", "v2"),
+            ("farmctl rollback release --yes", "v1"),
+        ):
             assert timed(site, command).returncode == 0
             ended_s = time.monotonic()
             site.farm.wait("it asks again", partial(tab.pages, ended_s))
@@ -267,7 +270,7 @@ def test_a_migration_runs_once_and_its_failure_stops_the_deployment(site, comman
     assert on_all("/var/www/node/orders/.prepared") == [name] * 3
     assert "migrate_command" in site.lab.api("node3").sync_history().data["rejected"][0]["cause"]
 
-    assert "does not undo" in timed(site, "farmctl rollback release").stderr
+    assert "does not undo" in timed(site, "farmctl rollback release --yes").stderr
     assert (on_all("/var/tmp/migrated"), served(site, "node")) == ([name], {before})
 
 

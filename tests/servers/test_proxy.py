@@ -187,7 +187,7 @@ def test_ten_deployments_end_no_connection_and_repeat_no_post(site):
         for operation in ["good", "broken", "good", "rollback", "good", "broken", "good", "good", "rollback", "good"]:
             name, command = stage(site, app=lambda code, is_good=operation != "broken": code if is_good else "wrong(")
             done = site.lab.server("node1").run(
-                ["sh", "-c", "farmctl rollback release" if operation == "rollback" else command], timeout=300
+                ["sh", "-c", "farmctl rollback release --yes" if operation == "rollback" else command], timeout=300
             )
             assert (done.returncode, " cut " in done.stderr) == (operation == "broken", False), done.stderr
             history += {"good": [name], "rollback": history[-2:-1], "broken": []}[operation]

@@ -343,7 +343,7 @@ def test_versions_pass_both_ways_beside_a_release_without_packs(make_servers, pa
     for node, other in (NODES, NODES[::-1]):
         must(lab, node, f"echo {node} > /srv/page; farmctl sync")
         assert must(lab, other, "cat /srv/page").strip() == node
-    must(lab, "node1", "farmctl rollback release-2")
+    must(lab, "node1", "farmctl rollback release-2 --yes")
 
     assert [must(lab, node, "cat /srv/page").strip() for node in NODES] == ["1", "1"]
     assert_served_by(lab, NODES)

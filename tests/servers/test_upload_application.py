@@ -87,7 +87,7 @@ def test_the_uploader_reads_a_file_at_once_and_all_nodes_serve_it(cluster):
 
 def test_a_rollback_to_before_the_uploads_and_a_broken_release_keep_them(cluster):
     before = wait_equal(cluster.lab, folder=FOLDER)
-    sh(cluster.lab, "node2", "farmctl rollback release shop")
+    sh(cluster.lab, "node2", "farmctl rollback release shop --yes")
     assert cluster.deploy("echo 'no syntax' >>shop/urls.py").returncode
     cluster.wait_healthy()
     assert wait_equal(cluster.lab, folder="/srv/farm/shop/release/media/") == before

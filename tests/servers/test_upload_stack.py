@@ -85,7 +85,7 @@ def test_a_deployment_and_a_rollback_keep_the_uploads(lab):
     stacks.write(lab, {"www/index.html": "2\n"}, FOLDER)
     ctl(lab, "node1", f"deploy {FOLDER} --accept overwrite")
     assert put(lab, "node2", "media/late")
-    ctl(lab, "node1", "rollback release gallery")
+    ctl(lab, "node1", "rollback release gallery --yes")
     assert page(lab) == "1\n"
     wait_everywhere(lab, "media/late", "media/early", "avatars/ann")
 

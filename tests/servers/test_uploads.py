@@ -147,7 +147,7 @@ def test_deployments_and_rollbacks_leave_the_uploads(lab):
     before = wait_equal(lab)
     inodes = [must(lab, node, f"stat -c %i {FOLDER}") for node in NODES]
     must(lab, "node1", "mkdir -p /srv/next/media; echo next | tee /srv/next/index.html /srv/next/media/stray")
-    must(lab, "node1", "farmctl deploy /srv/next --to /var/www/site; farmctl rollback release; farmctl sync")
+    must(lab, "node1", "farmctl deploy /srv/next --to /var/www/site; farmctl rollback release --yes; farmctl sync")
     as_owner(lab, "node2", "echo after >after-deployment")
     assert wait_equal(lab).keys() == {*before, "after-deployment"}
     assert [must(lab, node, f"stat -c %i {FOLDER}") for node in NODES] == inodes

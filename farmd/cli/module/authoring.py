@@ -24,7 +24,7 @@ from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.revisions import MODULE_EDIT_OVERTAKEN
 from farmd.findings.catalogue.tools import EDITOR_FAILED, EDITOR_MISSING
 from farmd.findings.catalogue.usage import NO_MODULE_FOLDER
-from farmd.operations.module_change import put_in_force, refuse_other_edits
+from farmd.operations.module_change import is_managed, put_in_force, refuse_other_edits
 
 _EDITORS = ("sensible-editor", "nano", "vi")
 
@@ -140,6 +140,8 @@ def _show_plan(session: Session, config: Path, staged: Path) -> None:
     from farmd.operations.change import patient_client
     from farmd.revisions import folder
 
+    if not is_managed(config):
+        session.client().reload()
     files = folder.read(reader.load(config))
     others = {path: file for path, file in files.modules.items() if path.partition("/")[0] != staged.name}
     edited = replace(files, modules=others | dict(folder.modules_in(staged.parent)))
