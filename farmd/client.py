@@ -409,7 +409,7 @@ class Client:
     def confirm_upload_deletion(self, path: str, files: int) -> Answer[HeldDeletionData]:
         """Let the deletion of `files` that the node holds back in the upload folder `path` reach all nodes."""
         body = {"path": path, "files": files}
-        return self._call("POST", "/v1/upload-folders/confirm", "HeldDeletion", body, extra_s=_KEPT_S)
+        return self._change("POST", "/v1/upload-folders/confirm", "HeldDeletion", body, extra_s=_KEPT_S)
 
     def refill_uploads(self, path: str) -> Answer[HeldDeletionData]:
         """Undo the deletion that the node holds back in the upload folder `path`, with the other nodes' files."""

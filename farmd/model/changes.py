@@ -88,6 +88,9 @@ CHANGES = {
     "promote": _at_once(_MODULE, "node promote", verb="promote"),
     "drill": _at_once("POST /v1/drills/{module}", "module drill"),
     "backup": _at_once("POST /v1/modules/{module}/backup", "module backup"),
+    "confirm-deletion": _at_once("POST /v1/upload-folders/confirm", "module confirm"),
+    "undelete": _planned("undelete", "module undelete"),
+    "recover": _in_farmctl("recover"),
     # A module on all nodes
     "start-all": _at_once("POST /v1/cluster/modules/{module}/start", "module start"),
     "stop-all": _at_once("POST /v1/cluster/modules/{module}/stop", "module stop"),

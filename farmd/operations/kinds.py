@@ -21,6 +21,7 @@ KINDS = {
     "restore": "farmd.operations.restore.module",
     "roll": "farmd.operations.module_roll:ROLL",
     "secret": "farmd.operations.secret_change",
+    "undelete": "farmd.operations.undelete",
     "upgrade": "farmd.operations.upgrade",
 }
 """By the name in records: the module, and the name of its `OperationKind` unless that is `KIND`."""

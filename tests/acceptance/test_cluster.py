@@ -283,7 +283,7 @@ def test_recover_serves_all_clients_from_the_last_of_three_servers(lab, visitors
     database.lose_power(lab, *reversed(lost))  # The third voter first, so that the standby cannot take over.
 
     Farm(lab).wait("status names the way out", lambda: "farmctl recover" in server.run(["farmctl", "status"]).stdout)
-    assert "--off" in server.run(["farmctl", "recover", "--yes"]).stderr
+    assert f"off:{lost[0]}" in server.run(["farmctl", "recover", "--yes"]).stderr
     must(lab, last, f"farmctl recover --yes --off {lost[0]} --off {lost[1]} --accept-loss db")
     database.goes_on(lab, commits)
     visitors.wait_served_by([last])
