@@ -11,7 +11,6 @@ from farmd.base.phrases import counted
 from farmd.findings.catalogue.upload_folders import HELD_DELETION_GREW, HOLD_NOT_ENDED, NO_HELD_DELETION
 from farmd.model.upload_folders import KEPT_DAYS
 from farmd.operations.clients import Clients
-from farmd.operations.operator import Operator
 from farmd.operations.progress import Polls, Progress, Steps, done, ignoring_errors
 
 _ENDS_S = 300.0
@@ -38,15 +37,13 @@ def find_holds(cluster: Clients, paths: Collection[str]) -> Steps[list[HeldDelet
     return holds
 
 
-def confirm(cluster: Clients, paths: Sequence[str], operator: Operator) -> Steps[None]:
+def confirm(cluster: Clients, paths: Sequence[str]) -> Steps[None]:
     """Let the held deletions in the upload folders `paths` reach all nodes. Raises FarmError."""
     holds = yield from find_holds(cluster, paths)
     if not holds:
         raise NO_HELD_DELETION.error(path=paths[0])
     for hold in holds:
-        yield Progress("plan", f"{hold.node} lacks {counted(hold.files, 'file')} of {hold.path}", kind="result")
-    if not operator.yes:
-        operator.agree("Delete them on all nodes?")
+        yield Progress("plan", f"{hold.node} lacks {counted(hold.files, 'file')} of {hold.path}", kind="remark")
     for hold in holds:
         cluster.on(hold.node).client().confirm_upload_deletion(hold.path, hold.files)
     for hold in holds:

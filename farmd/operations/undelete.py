@@ -3,77 +3,107 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
 
 from farmd.base.errors import FarmError
-from farmd.base.phrases import counted, duration
+from farmd.base.phrases import counted, duration, listed
 from farmd.base.terminal import printable_line
 from farmd.config.app.values import release_folder
 from farmd.config.upload_folders import UploadFolder
 from farmd.findings.catalogue.upload_folders import NO_HELD_DELETION, NO_SUCH_UPLOAD_FOLDER, UNDELETE_FAILED
+from farmd.model.plans import ChangePlan, PlanStep, Risk
 from farmd.model.upload_folders import KeptFile
 from farmd.operations import held_deletions
 from farmd.operations.clients import Clients
 from farmd.operations.module_change import nodes_of
-from farmd.operations.operator import Operator
-from farmd.operations.progress import Progress, Steps, done
+from farmd.operations.progress import Progress, Steps, done, run
+from farmd.operations.runner import NoState, OperationKind
 
-_SHOWN = 20
+_SHOWN = 1000
 _FILES_A_CALL = 500
 """Even with long names, so many fit into one request."""
+_RETURNS = Risk("files-return", "Files that somebody has deleted on purpose return, too")
+_OVERWRITES = Risk("files-overwritten", "Older versions replace the present files")
 
 
 @dataclass(frozen=True, slots=True)
 class UndeleteOrder:
-    """The files to bring back: those of a module, or below a path, that were set aside in the last `within_s`.
+    """The files to bring back: those in `places` that were set aside in the last `within_s`.
 
     For a whole folder, those of a held deletion come back, too. Without `within_s`, only they do.
     """
 
-    target: str
-    within_s: float | None
+    places: dict[str, str]
+    """By upload folder: the file or folder in it that is meant, or "" for all of it."""
+    within_s: float | None = None
     with_overwritten: bool = False
-    is_dry_run: bool = False
 
 
-def undelete(
-    cluster: Clients, folders: Sequence[UploadFolder], order: UndeleteOrder, operator: Operator
-) -> Steps[None]:
-    """Carry out `order` in the cluster's upload `folders`. Raises FarmError."""
-    places = upload_places(folders, order.target)
-    holds = yield from held_deletions.find_holds(cluster, whole_folders(places))
-    if order.within_s is None and not holds:
-        raise NO_HELD_DELETION.error(path=printable_line(order.target))
-    plans = {}
-    if order.within_s is not None:
-        plans = yield from _plan(cluster, places, order.within_s, with_overwritten=order.with_overwritten)
-    names = [f"{path}/{file['name']}" for path, plan in plans.items() for _, file in plan]
-    if not (names or holds):
-        within = duration(order.within_s or 0)
-        yield done(printable_line(f"no file of {order.target} that was deleted in the last {within} is kept"))
-        return
-    shown = names if order.is_dry_run else names[:_SHOWN]
-    more = [f"and {len(names) - len(shown)} more"] if len(names) > len(shown) else []
-    held = [f"the {counted(hold.files, 'file')} of {hold.path} that {hold.node} lacks" for hold in holds]
-    yield Progress("plan", "\n".join([*map(printable_line, shown), *more, *held]), kind="result")
-    if order.is_dry_run:
-        yield done("nothing was changed")
-        return
-    if not operator.yes:
-        operator.agree(f"Bring {counted(len(names) + sum(hold.files for hold in holds), 'file')} back on all nodes?")
-    for path, plan in plans.items():
-        yield from _bring_back(cluster, path, plan)
-    for hold in holds:
+@dataclass(frozen=True, slots=True)
+class _LostFiles:
+    kept: Mapping[str, Sequence[tuple[str, KeptFile]]]
+    """By upload folder: the versions to bring back, each with the node that keeps it."""
+    holds: Sequence[held_deletions.HeldDeletion]
+
+    @property
+    def names(self) -> list[str]:
+        return [f"{path}/{file['name']}" for path, files in self.kept.items() for _, file in files]
+
+
+def plan_undelete(cluster: Clients, order: UndeleteOrder) -> ChangePlan:
+    """Return the plan of `order`, whose details list the files. Raises FarmError."""
+    remarks: list[Progress] = []
+    lost = run(_find(cluster, order), remarks.append)
+    names = lost.names
+    steps = [
+        PlanStep("undelete", f"{node} puts {counted(count, 'file')} back into {path}", node)
+        for path, files in lost.kept.items()
+        for node, count in sorted(Counter(node for node, _ in files).items())
+    ]
+    steps += [
+        PlanStep("refill", f"{hold.node} fetches the {counted(hold.files, 'file')} that it lacks", hold.node)
+        for hold in lost.holds
+    ]
+    lines = names[:_SHOWN] + ([f"and {len(names) - _SHOWN} more"] if names[_SHOWN:] else [])
+    details = "\n".join(map(printable_line, [*lines, *(remark.text for remark in remarks)]))
+    risks = (_RETURNS, _OVERWRITES) if order.with_overwritten else (_RETURNS,)
+    return ChangePlan(f"Bring files back to {_target(order)}", tuple(steps), risks if steps else (), details)
+
+
+def undelete(cluster: Clients, order: UndeleteOrder) -> Steps[None]:
+    """Carry out `order`. Raises FarmError."""
+    lost = yield from _find(cluster, order)
+    for path, files in lost.kept.items():
+        yield from _bring_back(cluster, path, files)
+    for hold in lost.holds:
         yield from held_deletions.refill(cluster, hold)
-    outcomes = [f"brought back {counted(len(names), 'file')}"] if names else []
-    outcomes += [f"{hold.node} fetches {counted(hold.files, 'file')}, and then gets clients again" for hold in holds]
-    yield done("; ".join(outcomes))
+    outcomes = [f"brought back {counted(len(lost.names), 'file')}"] if lost.names else []
+    outcomes += [
+        f"{hold.node} fetches {counted(hold.files, 'file')}, and then gets clients again" for hold in lost.holds
+    ]
+    nothing = f"no file of {_target(order)} that was deleted in the last {duration(order.within_s or 0)} is kept"
+    yield done("; ".join(outcomes) or nothing)
 
 
-def _plan(
+def _target(order: UndeleteOrder) -> str:
+    return printable_line(listed([str(Path(path, below)) for path, below in order.places.items()]))
+
+
+def _find(cluster: Clients, order: UndeleteOrder) -> Steps[_LostFiles]:
+    holds = yield from held_deletions.find_holds(cluster, whole_folders(order.places))
+    if order.within_s is not None:
+        kept = yield from _versions(cluster, order.places, order.within_s, with_overwritten=order.with_overwritten)
+        return _LostFiles(kept, holds)
+    if not holds:
+        raise NO_HELD_DELETION.error(path=_target(order))
+    return _LostFiles({}, holds)
+
+
+def _versions(
     cluster: Clients, places: Mapping[str, str], within_s: float, *, with_overwritten: bool
 ) -> Steps[dict[str, list[tuple[str, KeptFile]]]]:
     """Return for each upload folder of `places` the kept files to bring back, with their nodes. Raises FarmError."""
@@ -159,3 +189,13 @@ def _bring_back(cluster: Clients, path: str, plan: Sequence[tuple[str, KeptFile]
                 yield Progress("restore", f"{restored} of {len(plan)} files are back in {path}", node)
     if failures:
         raise UNDELETE_FAILED.error(path=path, restored=restored, wanted=len(plan), cause=printable_line(failures[0]))
+
+
+KIND = OperationKind(
+    order=UndeleteOrder,
+    state=NoState,
+    steps=lambda operation: undelete(operation.cluster, operation.order),
+    what=lambda order: f"return of files to {_target(order)}",
+    command="module undelete",
+    plan=plan_undelete,
+)

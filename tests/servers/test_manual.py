@@ -120,7 +120,7 @@ def test_the_postgresql_guide_ends_with_a_database_that_fails_over(make_servers:
 
     lab.power("node3", Power.CUT)
     Farm(lab).wait("node1 has no quorum", lambda: not has_the_row(), seconds=30)
-    type_in(lab, "node1", recipe("runbooks/no-quorum.md", "farmctl recover"))
+    type_in(lab, "node1", recipe("runbooks/no-quorum.md", "farmctl recover"), "off:node2\noff:node3\n")
     Farm(lab).wait("the last node serves", has_the_row, seconds=90)
 
 

@@ -20,6 +20,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.rotates(2, group="outages")]
 DATA = "/var/lib/postgresql/15/main"
 FARMD_FILES = ("/etc/farmd/*", "/var/lib/farmd/*")
 RESTORE = f"find {DATA} -mindepth 1 -delete; tar -xf /srv/base.tar -C {DATA}"
+ALL_BUT_NODE2 = "off:node1\noff:node3\nloss:db\n"
 
 
 def with_rows(lab, package):
@@ -122,9 +123,10 @@ def test_the_last_node_serves_without_quorum_and_new_servers_join_at_once(lab):
     boot(lab, *NODES)
     wait_cause(lab, "node2", "no-lease")
 
-    assert "--off node1 --off node3 --accept-loss db" in recover(lab, "node2", "--yes", exits=ExitCode.REFUSED)
+    refusal = " ".join(recover(lab, "node2", "--yes", exits=ExitCode.REFUSED).split())
+    assert "--accept off:node1 --accept off:node3 --accept loss:db" in refusal
     assert rows(lab) is None
-    said = recover(lab, "node2", typed="y\ny\ny\n")
+    said = recover(lab, "node2", typed=ALL_BUT_NODE2)
     assert rows(lab) == 1000
 
     for node, command in zip(("node1", "node3"), re.findall(r"`(farmctl node replace .*)`", said), strict=True):
@@ -170,7 +172,7 @@ def test_a_stale_replica_serves_and_either_side_of_the_split_brain_can_be_kept(l
     if kept == "node1":  # The first try loses its terminal when it has stopped the primary.
         shell(lab, "node1", "farmctl recover --yes --accept-loss db --keep db=node1 2>&1 | sed '/^-> Stop/q'")
         assert rows(lab) is None
-    recover(lab, "node1", typed=f"{kept}\ny\ny\n")
+    recover(lab, "node1", typed=f"{kept}\nloss:db\n")
     assert rows(lab) == count
     in_order(lab, kept)
 
@@ -197,7 +199,7 @@ def test_one_new_server_serves_from_backups_after_all_nodes_are_lost(lab):
     shell(lab, "node2", "farmctl cluster restore /srv/farmd.backup")
     wait_cause(lab, "node2", "farm-not-started")
 
-    recover(lab, "node2", "--restore db", typed="y\ny\ny\n")
+    recover(lab, "node2", "--restore db", typed=ALL_BUT_NODE2)
     shell(lab, "node2", RESTORE)
     recover(lab, "node2", "--restored db --yes")
     assert rows(lab) == 1000

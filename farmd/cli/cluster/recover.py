@@ -5,25 +5,39 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from typing import Annotated
 
 import typer
 
-from farmd.cli.options import require_consent
-from farmd.cli.output import print_note
+from farmd.cli.consent import TerminalConsenter, plan_text
+from farmd.cli.output import print_note, say
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.recovery import KEEP_MALFORMED, OPTIONS_CONTRADICT
-from farmd.operations.recover.consent import RecoveryConsent
+from farmd.model.plans import ChangePlan, Consent
+from farmd.operations.recover.consent import loss_code, off_code
 from farmd.operations.recover.plan import RecoveryChoices
 from farmd.operations.recover.steps import Recovery
 
 Names = list[str] | None
 
 
+@dataclass(slots=True)
+class _EachPlanConsenter(TerminalConsenter):
+    """Asks anew for each plan, because a recovery plans again as the cluster changes. Only a node stays off."""
+
+    def consent_to(self, plan: ChangePlan) -> Consent:
+        """Get consent to `plan`, and forget the answers about its steps and losses."""
+        before = self.given
+        consent = TerminalConsenter.consent_to(self, plan)
+        off = [code for code in consent.accept if code.startswith(off_code(""))]
+        self.given = replace(before, accept=(*before.accept, *off))
+        return consent
+
+
 @verb()
 def recover(
     session: Session,
-    dry_run: Annotated[bool, typer.Option("--dry-run", "-n", help="Only show the plan")] = False,
     off: Annotated[Names, typer.Option("--off", metavar="NODE", help="Confirm that NODE is switched off")] = None,
     accept_loss: Annotated[
         Names, typer.Option("--accept-loss", metavar="MODULE", help="Accept the loss that the plan names for MODULE")
@@ -37,9 +51,6 @@ def recover(
     restored: Annotated[
         Names, typer.Option("--restored", metavar="MODULE", help="Its data are in place: start MODULE, and its backups")
     ] = None,
-    yes: Annotated[
-        bool, typer.Option("--yes", "-y", help="Ask nothing; implies neither --off nor --accept-loss")
-    ] = False,
     wait: float = 300,
 ) -> None:
     """End an outage that waits for your decision.
@@ -52,12 +63,19 @@ def recover(
     interrupted, run it again. Options that name a node or a module can be repeated.
     """
     choices = RecoveryChoices(_parse_keep_options(keep or ()), restore or (), restored or ())
-    consent = RecoveryConsent(set(off or ()), accept_loss or (), yes)
-    if sys.stdin.isatty() and not (yes or session.json):
-        consent.agree = require_consent
-        consent.choose = _ask_for_node
-    operation = Recovery(session, choices, consent)
-    session.follow(operation.preview() if dry_run else operation.carry_out(wait))
+    person = session.consenter
+    assert isinstance(person, TerminalConsenter)
+    codes = (*person.given.accept, *map(off_code, off or ()), *map(loss_code, accept_loss or ()))
+    may_ask = sys.stdin.isatty() and not (person.given.yes or session.json)
+    consenter = _EachPlanConsenter(replace(person.given, accept=codes), person.is_dry_run, session.json, may_ask)
+    operation = Recovery(replace(session, consenter=consenter), choices, _ask_for_node if may_ask else None)
+    operation.check_named(off or (), accept_loss or ())
+    if not person.is_dry_run:
+        session.follow(operation.carry_out(wait))
+        return
+    plan = session.follow(operation.preview())
+    if not session.json:  # The JSON answer has the plan, and what it rests on.
+        say(plan_text(plan))
 
 
 def _parse_keep_options(words: Sequence[str]) -> dict[str, str]:

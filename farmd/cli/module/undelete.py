@@ -8,8 +8,8 @@ from typing import Annotated
 import typer
 
 from farmd.base.places import DEFAULT_CONFIG
-from farmd.cli.module.install import terminal_operator
-from farmd.cli.options import ConfigOption, YesOption
+from farmd.cli.operation import AbortOption, AttachOption, ResumeOption, steered
+from farmd.cli.options import ConfigOption
 from farmd.cli.session import Session, verb
 
 
@@ -26,8 +26,9 @@ def undelete(
     overwritten: Annotated[
         bool, typer.Option("--overwritten", help="Also put files back that were changed in that time")
     ] = False,
-    dry_run: Annotated[bool, typer.Option("--dry-run", "-n", help="Only list the files")] = False,
-    yes: YesOption = False,
+    attach: AttachOption = False,
+    resume: ResumeOption = False,
+    abort: AbortOption = False,
     config: ConfigOption = DEFAULT_CONFIG,
 ) -> None:
     """Bring deleted uploads back, on all nodes.
@@ -38,17 +39,18 @@ def undelete(
     A node whose deletion is held back gets its files from the others. That needs no --since.
     """
     from farmd.config.farm import reader
-    from farmd.operations import undelete as operation
+    from farmd.operations import follower
+    from farmd.operations.undelete import UndeleteOrder, upload_places
 
-    order = operation.UndeleteOrder(target, since, overwritten, dry_run)
-    session.follow(operation.undelete(session, reader.load(config).uploads, order, terminal_operator(session, yes)))
+    places = upload_places(reader.load(config).uploads, target)
+    if not steered(session, "undelete", attach, resume, abort):
+        session.follow(follower.start(session, "undelete", UndeleteOrder(places, since, overwritten)))
 
 
 @verb()
 def confirm(
     session: Session,
     target: Annotated[str, typer.Argument(metavar="MODULE|PATH", help="A module with uploads, or an upload folder")],
-    yes: YesOption = False,
     config: ConfigOption = DEFAULT_CONFIG,
 ) -> None:
     """Confirm a deletion of most uploads.
@@ -64,4 +66,4 @@ def confirm(
     places = upload_places(reader.load(config).uploads, target)
     if not whole_folders(places):
         raise CONFIRMED_IN_PART.error(path=next(iter(places)))
-    session.follow(held_deletions.confirm(session, whole_folders(places), terminal_operator(session, yes)))
+    session.follow(held_deletions.confirm(session, whole_folders(places)))

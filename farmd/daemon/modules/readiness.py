@@ -29,6 +29,7 @@ from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.findings.catalogue.module_commands import (
     MIRROR_DOES_NOT_ANSWER,
+    NO_SUCH_MIRROR,
     PEER_IS_PRIMARY,
     PROMOTION_BESIDE_SILENT_PEER,
     PROMOTION_WITHOUT_LEASE,
@@ -174,7 +175,11 @@ class PairReadiness(Controller):
 
     async def is_peer_no_primary(self) -> bool:
         """Return whether the other node's farmd says that its replica is not primary, nor about to be."""
-        return await self._peer_field(f"/v1/mirrors/{self._config.name}", "role") in ("stopped", "starting", "waiting")
+        try:
+            answer = await self._nodes.call(self._peer, "GET", f"/v1/mirrors/{self._config.name}", within_s=_FOLLOWS_S)
+        except FarmError as error:
+            return NO_SUCH_MIRROR.matches(error)  # Just after `module add`.
+        return answer.data["role"] in ("stopped", "starting", "waiting")
 
     async def refuse_second_primary(self, *, has_lease: bool, peer_has_clients: bool = False) -> None:
         """Raise Refused if a promotion here could make a second primary, because the peer runs the module or may do so.

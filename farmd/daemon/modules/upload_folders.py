@@ -8,15 +8,18 @@ import hashlib
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, ClassVar, cast
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
 from farmd.base.net.codec import from_json, to_json
+from farmd.base.phrases import counted
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.modules.upload_agents import AgentKeeper
 from farmd.daemon.policy.eligibility import MET, unknown, unmet
+from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
@@ -26,8 +29,10 @@ from farmd.findings.catalogue.upload_folders import HELD_DELETION_GREW, NO_HELD_
 from farmd.findings.finding import Finding
 from farmd.model.cluster.nodes import NodeId, Role
 from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.plans import ChangePlan, PlanStep, Risk
 from farmd.model.runtime.events import EventType
 from farmd.model.upload_folders import (
+    KEPT_DAYS,
     UPLOADS_CONDITION,
     HeldDeletionData,
     KeptFilesData,
@@ -80,7 +85,7 @@ class UploadFolders(Controller):
             ApiRoute(_REPORTS, "UploadReports", self._reports),
             ApiRoute("/v1/upload-folders/kept", "KeptFiles", self._kept, "POST", is_command=False),
             ApiRoute("/v1/upload-folders/undelete", "Undeleted", self._undelete, "POST"),
-            ApiRoute("/v1/upload-folders/confirm", "HeldDeletion", self._confirm, "POST"),
+            ChangeRoute("/v1/upload-folders/confirm", "HeldDeletion", self._prepare_confirmation),
             ApiRoute("/v1/upload-folders/refill", "HeldDeletion", self._refill, "POST"),
         )
         self._config, self._engine, self._eligibility, self._nodes = config, engine, eligibility, nodes
@@ -233,14 +238,20 @@ class UploadFolders(Controller):
         """Bring kept versions of files back into an upload folder."""
         return cast(UndeletedData, await self._agent(body.path).run_program("undelete", versions=body.versions))
 
-    async def _confirm(self, *, path: str, files: int) -> HeldDeletionData:
+    async def _prepare_confirmation(self, *, path: str, files: int) -> Prepared:
         """Let the deletion that this node holds back in the upload folder `path` reach all nodes.
 
         `files` is the `held_files` that the caller has seen. If more are gone by now, the hold stays.
         """
-        missing = self._held_files(path)
+        missing, me = self._held_files(path), self._config.me.name
         if missing > files:
-            raise HELD_DELETION_GREW.error(path=path, me=self._config.me.name, missing=missing, confirmed=files)
+            raise HELD_DELETION_GREW.error(path=path, me=me, missing=missing, confirmed=files)
+        step = PlanStep("delete", f"The other nodes delete the {counted(missing, 'file')} that {me} lacks", me)
+        risk = Risk("files-deleted", f"Clients get those files no more. The nodes keep them for {KEPT_DAYS} days")
+        plan = ChangePlan(f"Confirm the deletion in {path}", (step,), (risk,), basis=str(files))
+        return Prepared(plan, partial(self._confirm, path, missing))
+
+    async def _confirm(self, path: str, missing: int) -> HeldDeletionData:
         await self._agent(path).run_program("confirm", files=missing)
         return HeldDeletionData(path=path, files=missing)
 

@@ -58,20 +58,6 @@ SPLIT_BRAIN_REMEDY = "Run `farmctl recover`: it shows both replicas, and asks wh
 
 # ---- what only a person can say ----
 
-OFF_NOT_CONFIRMED = refusal(
-    "off-not-confirmed",
-    "recover",
-    "nobody has confirmed that the missing nodes are off. If one runs, both sides may serve and write",
-    "Switch {nodes} off. Then run it again with `{options}`",
-    runbook="recover",
-)
-LOSS_NOT_ACCEPTED = refusal(
-    "loss-not-accepted",
-    "recover",
-    "the plan may lose data of {modules}, and nobody has accepted that",
-    "If you accept the loss, run it again with `{options}`",
-    runbook="recover",
-)
 REPLICA_NOT_CHOSEN = refusal(
     "replica-not-chosen",
     "{module}",

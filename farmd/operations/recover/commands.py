@@ -6,8 +6,6 @@ from __future__ import annotations
 from dataclasses import replace
 
 from farmd.base.errors import Refused
-from farmd.client import Client
-from farmd.diagnosis.alone import SECOND_PRIMARY
 from farmd.model.answers import ModuleData
 from farmd.model.plans import Consent
 from farmd.operations.clients import Clients
@@ -20,10 +18,10 @@ _COMMAND_S = 60.0
 _STOP_S = 300.0
 
 
-def give_command(cluster: Clients, action: RecoveryAction) -> Steps[None]:
-    """Carry out the recovery `action` on the node that `cluster` addresses. Raises FarmError."""
-    # The consent to the recovery has covered the risks of its commands.
-    client = replace(cluster, consenter=Consent(True, (SECOND_PRIMARY,))).patient(_COMMAND_S).client()
+def give_command(cluster: Clients, action: RecoveryAction, consent: Consent) -> Steps[None]:
+    """Carry out the recovery `action` with `consent`, on the node that `cluster` addresses. Raises FarmError."""
+    cluster = replace(cluster, consenter=consent).patient(_COMMAND_S)
+    client = cluster.client()
     name = action.module
     match action.verb:
         case RecoveryVerb.ALONE:
@@ -37,7 +35,7 @@ def give_command(cluster: Clients, action: RecoveryAction) -> Steps[None]:
         case RecoveryVerb.GIVE_UP:
             client.order_mirror(name, "resync", {"give_up": True})
         case RecoveryVerb.PROMOTE:
-            yield from slow_call(lambda: _promote(client, action), f"the promotion of {action.node}")
+            yield from slow_call(lambda: _promote(cluster, action, consent), f"the promotion of {action.node}")
         case RecoveryVerb.DEMOTE | RecoveryVerb.BEGIN_RESTORE | RecoveryVerb.END_RESTORE:
             client.order_mirror(name, action.verb, {})
 
@@ -47,8 +45,9 @@ def has_ended(module: ModuleData) -> bool:
     return module["state"] in ("STOP", "WAIT") and module["readiness"] != "Transient"
 
 
-def _promote(client: Client, action: RecoveryAction) -> None:
-    """Make the node of `client` the primary of the action's module, accepting the loss that `action` names."""
+def _promote(cluster: Clients, action: RecoveryAction, consent: Consent) -> None:
+    """Make the node of `cluster` the primary of the action's module, accepting the loss that `action` names."""
+    client = cluster.client()
     may_be_empty = bool(client.mirror(action.module).data.get("restoring"))
     try:
         client.order_module(action.module, "prim", {"accept": action.accept, "force": may_be_empty})
@@ -56,4 +55,5 @@ def _promote(client: Client, action: RecoveryAction) -> None:
         if (action.accept, refusal.accept) != ("first", "stale"):
             raise
         # The register still names the lost data, which these files are to replace.
+        client = replace(cluster, consenter=replace(consent, accept=(*consent.accept, "stale"))).client()
         client.order_module(action.module, "prim", {"accept": "stale", "force": may_be_empty})

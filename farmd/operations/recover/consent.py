@@ -1,60 +1,60 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a person must say before a plan is carried out. `--yes` neither accepts a loss nor says that a node is off."""
+"""A recovery as a change: its plan with the codes of its risks, and what their acceptance means for each command."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Collection
 
-from farmd.base.phrases import listed
-from farmd.findings.catalogue.consent import CONSENT_NEEDED
-from farmd.findings.catalogue.recovery import LOSS_NOT_ACCEPTED, OFF_NOT_CONFIRMED
-from farmd.operations.recover.plan import DataLoss, RecoveryAction, RecoveryPlan
+from farmd.model.mirror.arbiter import NEWER_REPLICA, SECOND_PRIMARY
+from farmd.model.plans import ChangePlan, Consent, Needs, PlanStep, Risk
+from farmd.operations.recover.plan import RecoveryAction, RecoveryPlan, RecoveryVerb
+from farmd.operations.recover.report import action_text, loss_text
 
-_LAST_QUESTION = "Carry the plan out?"
+_OVERRULES = Risk("recovery", "farmd has not done this by itself, because it needs your decision")
 
 
-@dataclass(slots=True)
-class RecoveryConsent:
-    """The options of the command line, and the answers given so far."""
+def off_code(node: str) -> str:
+    """Return the code with which a person says that `node` is switched off."""
+    return f"off:{node}"
 
-    off: set[str] = field(default_factory=set)
-    accept_loss: Collection[str] = ()
-    """The modules that may lose data."""
-    yes: bool = False
-    agree: Callable[[str], None] | None = None
-    """Asks a question, and returns only after a yes. None: nobody can be asked."""
-    choose: Callable[[str, Sequence[str]], str] | None = None
-    """Asks for one of some answers."""
-    _agreed: set[DataLoss | RecoveryAction] = field(default_factory=set)
 
-    def covers(self, plan: RecoveryPlan) -> bool:
-        """Return whether the operator has already agreed to all actions, losses and switched-off nodes of `plan`."""
-        return self._agreed >= {*plan.actions, *plan.losses} and self.off >= set(plan.must_be_off)
+def loss_code(module: str) -> str:
+    """Return the code with which a person accepts the loss that the plan names for `module`."""
+    return f"loss:{module}"
 
-    def obtain(self, plan: RecoveryPlan) -> None:
-        """Ask the operator for the consent that `plan` still lacks, and remember it.
 
-        If nobody can be asked, the options `--off`, `--accept-loss` and `--yes` must cover the plan. Raises FarmError
-        if they do not, or if the operator declines.
-        """
-        nodes = [node for node in plan.must_be_off if node not in self.off]
-        modules = [
-            loss.module for loss in plan.losses if loss not in self._agreed and loss.module not in self.accept_loss
-        ]
-        options = " ".join([*(f"--off {node}" for node in nodes), *(f"--accept-loss {name}" for name in modules)])
-        options += "" if self.yes else " --yes"
-        if self.agree is not None:
-            if nodes:
-                self.agree(f"Have you made sure that {listed(nodes)} {'are' if nodes[1:] else 'is'} switched off?")
-            for name in modules:
-                self.agree(f"Do you accept that loss for {name}?")
-            self.agree(_LAST_QUESTION)
-        elif nodes:
-            raise OFF_NOT_CONFIRMED.error(nodes=nodes, options=options)
-        elif modules:
-            raise LOSS_NOT_ACCEPTED.error(modules=modules, options=options)
-        elif not self.yes:
-            raise CONSENT_NEEDED.error(what="recover", risks=_LAST_QUESTION, options="--yes")
-        self.off.update(nodes)
-        self._agreed.update(plan.actions, plan.losses)
+def change_plan(plan: RecoveryPlan) -> ChangePlan:
+    """Return the recovery `plan` in the form in which it gets consent."""
+    steps = tuple(PlanStep(action.verb, action_text(action), action.node) for action in plan.actions)
+    risks = [
+        Risk(off_code(node), f"{node} must be switched off. If it runs, both sides may serve and write", Needs.CODE)
+        for node in plan.must_be_off
+    ]
+    risks += [
+        Risk(loss_code(loss.module), f"{loss.module} loses {loss_text(loss)}", Needs.CODE) for loss in plan.losses
+    ]
+    risks += [_OVERRULES] if steps else []
+    basis = [f"{action.module} {action.accept}" for action in plan.actions]
+    basis += [f"{loss.kind} {loss.kept}" for loss in plan.losses]
+    return ChangePlan("Recover from the outage", steps, tuple(risks), basis=", ".join(basis))
+
+
+def is_part_of(plan: RecoveryPlan, agreed: Collection[RecoveryPlan]) -> bool:
+    """Return whether each action, loss and switched-off node of `plan` is in one of the plans `agreed`."""
+    known = {part for other in agreed for part in (*other.actions, *other.losses, *other.must_be_off)}
+    return known >= {*plan.actions, *plan.losses, *plan.must_be_off}
+
+
+def consent_for(action: RecoveryAction, plan: RecoveryPlan, pair_nodes: Collection[str]) -> Consent:
+    """Return the consent to the command of `action`, once a person has agreed to its `plan`.
+
+    `pair_nodes` have the replicas of the action's module.
+    """
+    codes = [action.accept] if action.accept else []
+    if action.verb is RecoveryVerb.ALONE and plan.must_be_off:
+        codes.append(SECOND_PRIMARY)
+    if action.verb is RecoveryVerb.PROMOTE and any(node in plan.must_be_off for node in pair_nodes):
+        codes.append(SECOND_PRIMARY)
+    if action.verb is RecoveryVerb.GIVE_UP and any(loss.module == action.module for loss in plan.losses):
+        codes.append(NEWER_REPLICA)
+    return Consent(yes=True, accept=tuple(codes))

@@ -13,7 +13,7 @@ from farmd.base.terminal import printable
 from farmd.diagnosis import ClusterDiagnosis
 from farmd.diagnosis.replicas import ReplicaContent, ReplicaLeft, pairs_left
 from farmd.findings.catalogue.recovery import RESTORE_UNFINISHED
-from farmd.operations.recover.plan import LossKind, RecoveryAction, RecoveryPlan, RecoveryVerb, missing_nodes
+from farmd.operations.recover.plan import DataLoss, LossKind, RecoveryAction, RecoveryPlan, RecoveryVerb, missing_nodes
 
 LastWrites = Mapping[tuple[str, str], str | None]
 """By module and node: when a file of that replica was last written, in RFC 3339."""
@@ -56,6 +56,11 @@ def action_text(action: RecoveryAction) -> str:
     return _ACTIONS[action.verb].format(**asdict(action))
 
 
+def loss_text(loss: DataLoss) -> str:
+    """Return the words for what is lost by `loss`."""
+    return _LOSSES[loss.kind].format(**asdict(loss))
+
+
 def plan_data(health: ClusterDiagnosis, plan: RecoveryPlan, last_writes: LastWrites) -> dict[str, Any]:
     """Return the recovery `plan` as JSON data, with the nodes and replicas that it rests on.
 
@@ -73,7 +78,7 @@ def plan_data(health: ClusterDiagnosis, plan: RecoveryPlan, last_writes: LastWri
             for replica in pair.replicas
         ],
         "actions": [{**asdict(action), "text": action_text(action)} for action in plan.actions],
-        "losses": [{**asdict(loss), "text": _LOSSES[loss.kind].format(**asdict(loss))} for loss in plan.losses],
+        "losses": [{**asdict(loss), "text": loss_text(loss)} for loss in plan.losses],
         "must_be_off": list(plan.must_be_off),
         "obstacles": [obstacle.as_problem() for obstacle in plan.obstacles],
     }
@@ -101,22 +106,17 @@ def _replica_data(module: str, replica: ReplicaLeft, last_write: str | None) -> 
     }
 
 
-def plan_text(data: Mapping[str, Any], now: datetime) -> str:
-    """Render the result of `plan_data` as text for an operator."""
+def situation_text(data: Mapping[str, Any], now: datetime) -> str:
+    """Render the result of `plan_data` as text for an operator, without the steps and risks of its `ChangePlan`."""
     nodes = data["nodes"]
     up = listed([node["name"] for node in nodes if not node["missing"]])
     missing = listed([node["name"] for node in nodes if node["missing"]])
     votes = [not node["missing"] for node in nodes if node["voter"]]
     left = [f"{up}, with {sum(votes)} of {len(votes)} votes" + (f". Missing: {missing}" if missing else "")]
     left += (line for replica in data["replicas"] for line in _replica_lines(replica, now))
-    losses = [f"{loss['module']}: {loss['text']}" for loss in data["losses"]]
     sections = {
         "What is left": left,
-        "What recover would do": [
-            f"{number}. {action['text']}" for number, action in enumerate(data["actions"], start=1)
-        ],
-        "What would be lost": losses or ["Nothing"] * bool(data["actions"]),
-        "What must be switched off": [listed(data["must_be_off"])] * bool(data["must_be_off"]),
+        "What would be lost": ["Nothing"] if data["actions"] and not data["losses"] else [],
         "What it cannot do yet": [f"{obstacle['text']}. {obstacle['next_step']}" for obstacle in data["obstacles"]],
     }
     return "\n".join(section(title, lines) for title, lines in sections.items() if lines)

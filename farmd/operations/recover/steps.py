@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import asdict, replace
 from datetime import UTC, datetime
@@ -17,19 +17,21 @@ from typing import Any
 
 from farmd.base.envelope import envelope
 from farmd.base.errors import FarmError, Refused, TimedOut
+from farmd.base.net.codec import to_json
 from farmd.base.phrases import listed
 from farmd.diagnosis import ClusterDiagnosis, ServiceState, diagnose
 from farmd.diagnosis.cluster import is_explained
 from farmd.diagnosis.replicas import PairLeft, ReplicaContent, pairs_left
 from farmd.findings.catalogue import recovery
+from farmd.model.plans import ChangePlan
 from farmd.operations.clients import Clients
 from farmd.operations.clock import in_thread
 from farmd.operations.module_condition import start_failure
 from farmd.operations.progress import Polls, Progress, Steps, is_restarting, retry, slow_call
 from farmd.operations.recover.commands import give_command, has_ended
-from farmd.operations.recover.consent import RecoveryConsent
+from farmd.operations.recover.consent import change_plan, consent_for, is_part_of
 from farmd.operations.recover.plan import RecoveryChoices, RecoveryPlan, RecoveryVerb, missing_nodes, plan_recovery
-from farmd.operations.recover.report import action_text, plan_data, plan_text, remaining_steps, section
+from farmd.operations.recover.report import action_text, plan_data, remaining_steps, section, situation_text
 
 _POLL_S = 0.5
 _KNOCK_S = 1.5
@@ -45,13 +47,17 @@ _TRIES = 4
 class Recovery:
     """One run of `farmctl recover`."""
 
-    def __init__(self, cluster: Clients, choices: RecoveryChoices, consent: RecoveryConsent) -> None:
-        """Fetch the cluster's state. Raises FarmError if this server is in no cluster, or an
-        option's name is unknown.
+    def __init__(
+        self, cluster: Clients, choices: RecoveryChoices, choose: Callable[[str, Sequence[str]], str] | None = None
+    ) -> None:
+        """Fetch the cluster's state. Raises FarmError if this server is in no cluster, or a chosen name is unknown.
+
+        `choose` asks the operator for one of some answers.
         """
         self._cluster = cluster
         self._choices = choices
-        self._consent = consent
+        self._choose = choose
+        self._agreed: list[RecoveryPlan] = []
         self._me = ""
         self._health = self._ask_nodes()
         self._plan = RecoveryPlan()
@@ -60,13 +66,19 @@ class Recovery:
         self._accepted: list[dict[str, Any]] = []
         self._check_names()
 
-    def preview(self) -> Steps[None]:
-        """Yield the recovery plan as a result, and change nothing."""
+    def check_named(self, off: Collection[str], accept_loss: Collection[str]) -> None:
+        """Raise FarmError unless `off` has only members, and `accept_loss` only mirror modules."""
+        _require_known("--off", off, "node", [member["name"] for member in self._health.view["members"]])
+        _require_known("--accept-loss", accept_loss, "mirror module", [pair.name for pair in self._pairs()])
+
+    def preview(self) -> Steps[ChangePlan]:
+        """Yield what is left of the cluster as a result, and return the plan. Change nothing."""
         yield from self._wait_for_steady_plan(0)
         if self._plan == RecoveryPlan():
             yield self._result(dry_run=True)
         else:
             yield self._result((yield from self._describe(dry_run=True)), dry_run=True)
+        return change_plan(self._plan)
 
     def carry_out(self, within_s: float) -> Steps[None]:
         """Plan the recovery, get the operator's consent, and carry it out, planning again until no action is left.
@@ -78,14 +90,15 @@ class Recovery:
         while True:
             yield from self._wait_for_steady_plan(within_s)
             plan = self._plan
-            if not self._consent.covers(plan) or (plan.obstacles and not plan.actions):
+            if not is_part_of(plan, self._agreed) or (plan.obstacles and not plan.actions):
                 yield Progress("plan", (yield from self._describe()), values=self._shown, is_in_answer=True)
                 if self._ask_which_replica():
                     continue
             if not plan.actions:
                 break
-            if not self._consent.covers(plan):
-                self._consent.obtain(plan)
+            if not is_part_of(plan, self._agreed):
+                self._cluster.agree(partial(change_plan, plan))  # The next round looks at the cluster again.
+                self._agreed.append(plan)
                 self._accepted += (loss for loss in self._shown["losses"] if loss not in self._accepted)
                 continue
             tried.append(plan)
@@ -130,16 +143,9 @@ class Recovery:
         """Raise FarmError if an option names an unknown module or node, or if options contradict each other."""
         choices = self._choices
         pairs = {pair.name: pair for pair in self._pairs()}
-        members = [member["name"] for member in self._health.view["members"]]
-        modules = {
-            "--keep": choices.keep,
-            "--restore": choices.restore,
-            "--restored": choices.restored,
-            "--accept-loss": self._consent.accept_loss,
-        }
+        modules = {"--keep": choices.keep, "--restore": choices.restore, "--restored": choices.restored}
         for option, names in modules.items():
             _require_known(option, names, "mirror module", pairs)
-        _require_known("--off", self._consent.off, "node", members)
         for name, node in choices.keep.items():
             present = [pair_node for pair_node in pairs[name].nodes if pair_node not in missing_nodes(self._health)]
             _require_known("--keep", [node], f"running node with a replica of {name}", present)
@@ -168,7 +174,7 @@ class Recovery:
             plan, now_s = self._plan, time.monotonic()
             if _outline(plan) != before:
                 since_s = now_s
-            if plan.actions and self._consent.covers(plan):
+            if plan.actions and is_part_of(plan, self._agreed):
                 return
             if plan != RecoveryPlan():
                 is_settled = now_s - since_s >= _steady_s(plan)
@@ -196,7 +202,7 @@ class Recovery:
     # ---- asking and acting ----
 
     def _describe(self, *, dry_run: bool = False) -> Steps[str]:
-        """Return the current plan as text, after asking the nodes when their replicas were last written.
+        """Return what is left as text, after asking the nodes when their replicas were last written.
 
         Also keeps the plan's JSON data for the result. If there are no actions, the first obstacle is left out unless
         `dry_run` is set, because a question or an error will state it.
@@ -218,14 +224,14 @@ class Recovery:
         self._shown = plan_data(self._health, self._plan, last_writes)
         ends_here = not (dry_run or self._plan.actions)  # Then a question or the error says the first obstacle.
         obstacles = self._shown["obstacles"][1:] if ends_here else self._shown["obstacles"]
-        return plan_text(self._shown | {"obstacles": obstacles}, datetime.now(UTC))
+        return situation_text(self._shown | {"obstacles": obstacles}, datetime.now(UTC))
 
     def _ask_which_replica(self) -> bool:
         """Ask the operator which replica to keep wherever farmd cannot decide. Return whether one was chosen."""
         keep = dict(self._choices.keep)
         for obstacle in filter(recovery.REPLICA_NOT_CHOSEN.matches, self._plan.obstacles):
             question = f"Whose files of {obstacle.service} do you keep?"
-            if self._consent.choose and (node := self._consent.choose(question, obstacle.values["nodes"])):
+            if self._choose and (node := self._choose(question, obstacle.values["nodes"])):
                 keep[obstacle.service] = node
         has_chosen = keep != self._choices.keep
         self._choices = replace(self._choices, keep=keep)
@@ -235,7 +241,8 @@ class Recovery:
         """Carry out the plan's actions in order. Stop after one that forces a quorum, which needs a new plan."""
         for action in self._plan.actions:
             yield Progress(action.verb, f"-> {action_text(action)}", action.node, asdict(action))
-            yield from give_command(self._on(action.node), action)
+            pair_nodes = [node for pair in self._pairs() if pair.name == action.module for node in pair.nodes]
+            yield from give_command(self._on(action.node), action, consent_for(action, self._plan, pair_nodes))
             self._done.append({**asdict(action), "text": action_text(action)})
             if action.verb is RecoveryVerb.ALONE:
                 return  # Only now can the registers be read, and other nodes may join.
@@ -267,7 +274,9 @@ class Recovery:
         lines += (f"{name} is not served yet." for name in health.named(ServiceState.DOWN))
         lines += [section("What remains to do", remaining)] if remaining else []
         data = {**self._shown, **health.as_data(), "dry_run": dry_run, "remaining": remaining}
-        if not dry_run:
+        if dry_run:
+            data["plan"] = to_json(change_plan(self._plan))
+        else:
             data |= {"actions": self._done, "losses": self._accepted if self._done else [], "obstacles": []}
         answer = envelope("Recovery", data, node=self._me)
         return Progress("done", text or "\n".join(lines), outcome="done", kind="result", answer=answer)

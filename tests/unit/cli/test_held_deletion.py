@@ -15,16 +15,20 @@ from farmd.client import Client
 from farmd.config.upload_folders import UploadFolder
 from farmd.daemon.modules.upload_agents import AgentKeeper
 from farmd.daemon.modules.upload_folders import UploadFolders
+from farmd.findings.catalogue.consent import CONSENT_NEEDED
 from farmd.findings.catalogue.upload_folders import (
     CONFIRMED_IN_PART,
     HELD_DELETION_GREW,
     NO_HELD_DELETION,
     UPLOADS_DELETION_HELD,
 )
+from farmd.model.plans import Consent
 from farmd.operations.clients import Clients
+from farmd.operations.undelete import KIND, UndeleteOrder
 from farmd.uploads import review
 from farmd.uploads.records import AgentState, CopyStatus, MissingFiles
 from tests.raising import raises_kind
+from tests.support.operations import conducted
 from tests.unit import fake_farmd, farms
 
 FOLDER = UploadFolder("shop", "/srv/media", Path("/srv/media"))
@@ -75,18 +79,32 @@ def test_the_error_has_the_counts_and_the_place(agent):
     assert [finding.values[key] for key in ("missing", "files", "cause")] == [900, 1000, "/srv/media/2026/01"]
 
 
-@pytest.mark.parametrize(("command", "order"), [("confirm", ("confirm", {"files": 900})), ("undelete", ("refill", {}))])
-def test_either_way_on_needs_consent_and_ends_the_hold(agent, ctl, monkeypatch, command, order):
+def test_a_confirmation_needs_consent_at_both_doors_and_ends_the_hold(agent, ctl, monkeypatch, tmp_path):
     monkeypatch.setattr("sys.stdin", io.StringIO())
-    ctl("module", command, "shop", code=2)
+    assert refusal_code(ctl, "module", "confirm", "shop") == CONSENT_NEEDED.code
+    with raises_kind(CONSENT_NEEDED):
+        Client(tmp_path / "api.sock").confirm_upload_deletion("/srv/media", 900)
     assert agent.orders == []
-    ctl("module", command, "/srv/media", "--yes")
-    assert agent.orders == [order]
-    assert refusal_code(ctl, "module", command, "shop", "--yes") == NO_HELD_DELETION.code
+    ctl("module", "confirm", "/srv/media", "--yes")
+    assert agent.orders == [("confirm", {"files": 900})]
+    assert refusal_code(ctl, "module", "confirm", "shop", "--yes") == NO_HELD_DELETION.code
+
+
+def test_the_plan_to_undelete_needs_consent_and_only_its_run_ends_the_hold(agent, tmp_path):
+    cluster, order = Clients(tmp_path / "api.sock"), UndeleteOrder({"/srv/media": ""})
+    plan = KIND.plan(cluster, order)
+    assert [(step.code, step.node) for step in plan.steps] == [("refill", "node1")]
+    assert Consent().lacks_yes(plan)
+    assert agent.orders == []
+    list(conducted("undelete", order, cluster))
+    assert agent.orders == [("refill", {})]
+    with raises_kind(NO_HELD_DELETION):
+        KIND.plan(cluster, order)
 
 
 def test_a_dry_run_or_a_part_of_the_folder_decides_nothing(agent, ctl):
-    ctl("module", "undelete", "shop", "--dry-run")
+    plan = json.loads(ctl("--json", "module", "confirm", "shop", "--dry-run").out)["data"]
+    assert [risk["code"] for risk in plan["risks"]] == ["files-deleted"]
     assert refusal_code(ctl, "module", "confirm", "/srv/media/2026", "--yes", code=2) == CONFIRMED_IN_PART.code
     assert agent.orders == []
 

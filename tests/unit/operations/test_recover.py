@@ -2,24 +2,28 @@
 """What `recover` plans from what is left, what it needs to hear first, and the one cause that `status` names."""
 
 import itertools
+import json
 from dataclasses import replace
 from unittest.mock import MagicMock
 
 import pytest
 
 from farmd.cli.cluster.recover import recover
+from farmd.cli.consent import TerminalConsenter
 from farmd.cli.session import Session
 from farmd.diagnosis import diagnose
 from farmd.findings.catalogue import recovery
 from farmd.findings.catalogue.agent import DISK_HANGS
-from farmd.findings.catalogue.consent import CONSENT_NEEDED
+from farmd.findings.catalogue.consent import CONSENT_NEEDED, RISK_NOT_ACCEPTED
 from farmd.findings.catalogue.members import FARM_NOT_STARTED, NO_LEASE_VOTERS_AWAY, NODE_FAILED
 from farmd.findings.catalogue.mirrors import NO_PRIMARY, VOTER_IS_NEW
 from farmd.findings.catalogue.modules import MODULE_WAITS
+from farmd.findings.consent import require_consent
+from farmd.model.plans import Consent
 from farmd.operations.clients import Clients
 from farmd.operations.progress import run
 from farmd.operations.recover import steps
-from farmd.operations.recover.consent import RecoveryConsent
+from farmd.operations.recover.consent import change_plan, consent_for, is_part_of
 from farmd.operations.recover.plan import RecoveryChoices, RecoveryPlan, plan_recovery
 from tests.raising import raises_kind
 
@@ -184,25 +188,35 @@ def test_no_plan_overrules_the_register_or_gives_a_replica_up_without_naming_a_l
 @pytest.mark.parametrize(
     ("consent", "kind"),
     [
-        (RecoveryConsent(yes=True), recovery.OFF_NOT_CONFIRMED),
-        (RecoveryConsent({"node1"}, ["db"], yes=True), recovery.OFF_NOT_CONFIRMED),
-        (RecoveryConsent({"node1", "node3"}, ["other"], yes=True), recovery.LOSS_NOT_ACCEPTED),
-        (RecoveryConsent({"node1", "node3"}, ["db"]), CONSENT_NEEDED),
+        (Consent(yes=True), RISK_NOT_ACCEPTED),
+        (Consent(True, ("off:node1", "loss:db")), RISK_NOT_ACCEPTED),
+        (Consent(True, ("off:node1", "off:node3", "loss:other", "stale", "second-primary")), RISK_NOT_ACCEPTED),
+        (Consent(False, ("off:node1", "off:node3", "loss:db")), CONSENT_NEEDED),
     ],
 )
 def test_a_script_must_name_each_missing_node_and_each_loss(consent, kind):
     plan = plan_recovery(cluster(None, SOUND, witness=False), RecoveryChoices())
     with raises_kind(kind):
-        consent.obtain(plan)
-    assert not consent.covers(plan)
+        require_consent(change_plan(plan), consent)
 
 
-def test_a_person_is_asked_again_when_the_loss_turns_out_to_be_another():
-    consent = RecoveryConsent(agree=(questions := []).append)
-    consent.obtain(plan := plan_recovery(cluster(None, SOUND, witness=False), RecoveryChoices()))
-    assert len(questions) == 3
-    assert consent.covers(replace(plan, actions=plan.actions[1:]))
-    assert not consent.covers(plan_recovery(cluster(None, STALE), RecoveryChoices()))
+def test_what_was_agreed_covers_the_rest_of_a_plan_but_not_another_loss():
+    plan = plan_recovery(cluster(None, SOUND, witness=False), RecoveryChoices())
+    assert is_part_of(replace(plan, actions=plan.actions[1:]), [plan])
+    assert not is_part_of(plan_recovery(cluster(None, STALE), RecoveryChoices()), [plan])
+
+
+@pytest.mark.parametrize(
+    ("node1", "node2", "keep", "codes"),
+    [
+        (None, STALE, {}, [("stale", "second-primary")]),
+        (STALE | OLDER, UNRECORDED | NEWER, {}, [("stale",)]),
+        (STALE | OLDER, UNRECORDED | NEWER, {"db": "node1"}, [("newer-replica",), ("stale",)]),
+    ],
+)
+def test_each_command_gets_only_the_codes_that_its_plan_stands_for(node1, node2, keep, codes):
+    plan = plan_recovery(cluster(node1, node2), RecoveryChoices(keep))
+    assert [consent_for(action, plan, NODES[:2]).accept for action in plan.actions] == codes
 
 
 @pytest.mark.parametrize(
@@ -262,11 +276,35 @@ def test_no_data_is_given_up_if_the_missing_node_returns_while_the_person_thinks
     def agree(_):
         if returns:
             farmd.health = cluster(PRIMARY, MIXED | {"role": "target"})
+        return Consent(True, ("off:node1", "loss:db"))
 
     farmd.order_module.side_effect = lambda *_: setattr(farmd, "health", cluster(None, PRIMARY))
     shown = []
-    run(steps.Recovery(Clients(tmp_path), RecoveryChoices(), RecoveryConsent(agree=agree)).carry_out(5), shown.append)
+    clients = Clients(tmp_path, consenter=MagicMock(consent_to=agree))
+    run(steps.Recovery(clients, RecoveryChoices()).carry_out(5), shown.append)
     assert farmd.order_module.called == bool(shown[-1].answer["data"]["losses"]) == (not returns)
+
+
+def test_a_person_is_asked_again_when_the_loss_turns_out_to_be_another(farmd, tmp_path, monkeypatch):
+    typed = []
+
+    def prompt(*_, **__):
+        typed.append(("off:node1", "loss:db", "loss:db")[len(typed)])
+        farmd.health = cluster(None, REVERTIBLE)
+        return typed[-1]
+
+    monkeypatch.setattr("sys.stdin", MagicMock())
+    monkeypatch.setattr("typer.prompt", prompt)
+    farmd.order_module.side_effect = lambda *_: setattr(farmd, "health", cluster(None, PRIMARY))
+    recover(Session(tmp_path, consenter=TerminalConsenter(Consent())), wait=5)
+    assert (len(typed), farmd.order_module.call_count) == (3, 1)
+
+
+def test_a_dry_run_has_the_plan_with_its_codes_and_gives_no_command(farmd, tmp_path, capsys):
+    recover(Session(tmp_path, json=True, consenter=TerminalConsenter(Consent(), is_dry_run=True)))
+    plan = json.loads(capsys.readouterr().out)["data"]["plan"]
+    assert [risk["code"] for risk in plan["risks"]] == ["off:node1", "loss:db", "recovery"]
+    assert not farmd.order_module.called
 
 
 @pytest.mark.parametrize(
@@ -282,4 +320,4 @@ def test_no_data_is_given_up_if_the_missing_node_returns_while_the_person_thinks
 )
 def test_wrong_options_are_refused(farmd, tmp_path, options, kind):
     with raises_kind(kind):
-        recover(Session(tmp_path), **options)
+        recover(Session(tmp_path, consenter=TerminalConsenter(Consent())), **options)
