@@ -622,7 +622,7 @@ class Client:
 
     def restart_in_turn(self, module: str, **wanted: bool | int) -> Answer[Operation]:
         """Begin a rolling restart that goes on without the caller. It takes `stopstart`, `force`, `within_seconds`."""
-        return self._call("POST", f"/v1/restarts/{quote(module, safe='')}", "Operation", wanted)
+        return self._change("POST", f"/v1/restarts/{quote(module, safe='')}", "Operation", wanted)
 
     def drill(self, module: str, *, standby: bool = False) -> Answer[Operation]:
         """Begin to hand a module over to its other node and back; an event of this node reports the result.
