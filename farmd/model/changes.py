@@ -106,7 +106,10 @@ CHANGES = {
     "mirror-create": _at_once("POST /v1/mirrors", "mirror create"),
     "mirror-cover": _in_farmctl("mirror cover"),
     # Settings, accounts and files
-    "configure": _at_once("POST /v1/configuration", "apply", "rollback", "cluster confirm", "cluster tiebreaker"),
+    "configure": _at_once(
+        "POST /v1/configuration", "apply", "rollback", "cluster confirm", "cluster tiebreaker", "module edit"
+    ),
+    "notify-test": _at_once("POST /v1/stories/test", "debug notify"),
     "certificate": _at_once("POST /v1/certificate", "cluster certificate"),
     "set-user": _at_once("PUT /v1/users/{user}", "user add", "user password", "user role", "user token"),
     "remove-user": _at_once("DELETE /v1/users/{user}", "user remove"),
