@@ -23,13 +23,15 @@ from farmd.config.module.folder import load_modules
 from farmd.config.module.values import guests_on
 from farmd.config.toml_text import inline
 from farmd.findings.catalogue import libvirt_guests as findings
-from farmd.findings.catalogue.operations import MODULE_EXISTS, PLAN_LOSES_FILES
+from farmd.findings.catalogue.operations import MODULE_EXISTS
 from farmd.libvirt import disks, needs, virsh
 from farmd.libvirt.definition import GuestDefinition, load_record
 from farmd.libvirt.domain_xml import DomainXml
 from farmd.libvirt.memory import SavedMemory
 from farmd.libvirt.virsh import Domain
 from farmd.model.libvirt_needs import GuestObstacle
+from farmd.model.plans import ChangePlan, PlanStep
+from farmd.operations.add_plan import GUESSED, propose, set_aside
 from farmd.operations.apps.modules import change_modules
 from farmd.operations.apps.plan import module_texts
 from farmd.operations.change import patient_client
@@ -85,16 +87,15 @@ def add_guest(cluster: Clients, config: Path, domain: Domain, new: NewModule, op
     text = with_data_settings(f"{text}\n[libvirt]\ndomain = {inline(domain.name)}\n", name, new.ack, new.backup)
     patient_client(cluster).compare_configuration(module_tomls={name: text}, ask_all=True)
 
-    if loses and operator.yes:
-        raise PLAN_LOSES_FILES.error(peer=standby, cause=loses)
-    yield Progress("plan", text, kind="result")
-    for note in _notes(domain, files, folder):
-        yield Progress("plan", printable(note), kind="remark")
     if snapshots:
         warning = f"its {counted(snapshots, 'snapshot')} name the old paths. Revert to none of them afterwards"
         yield from warnings_of("plan", [warning])
-    if not operator.yes:
-        operator.agree(f"{loses}. Set aside the data on {standby}?" if loses else "Add this module?", default=False)
+    steps = (
+        PlanStep("move", f"Save the guest's memory, and bring its files into {folder}", me),
+        PlanStep("add-module", f"All nodes get the module {name}, which restores the guest"),
+    )
+    plan = ChangePlan(f"Add module {name}", steps, (GUESSED, *set_aside(standby, loses)))
+    yield from propose(cluster, plan, text, list(map(printable, _notes(domain, files, folder))))
     with uninterrupted():
         yield from _hand_over(cluster, name, text, domain, files, directories)
     yield Progress("in-force", f"module {name} is added: see `farmctl status {name}`", kind="result")

@@ -16,12 +16,13 @@ from farmd.config.module.source import copy_folder
 from farmd.findings.catalogue.mirror_changes import (
     BAD_MIRROR_CHANGE,
     CHANGE_FAILED,
-    CHANGE_REPLACES_DATA,
     STANDBY_MOVE_WITHOUT_FARMD,
 )
 from farmd.findings.catalogue.operations import MIRROR_CHANGE_TIMED_OUT, MODULE_FILE_LATE
 from farmd.model.mirror_change import MirrorChangePlan
 from farmd.model.module_options import MirrorOptions
+from farmd.model.plans import ChangePlan, PlanStep, Risk
+from farmd.operations.add_plan import set_aside
 from farmd.operations.change import commit
 from farmd.operations.clients import Clients
 from farmd.operations.module_change import is_managed, module_done, refuse_other_edits, require_started, wait_for_module
@@ -38,7 +39,7 @@ _CHANGE_S = 600.0
 def change_mirror(cluster: Clients, config: Path, name: str, wanted: MirrorOptions, operator: Operator) -> Steps[None]:
     """Change the mirror of module `name` as `wanted`: edit its files, put them in force, and have this node follow.
 
-    `operator` must agree to a restart of the application or a new standby. With nothing `wanted`, it carries out what
+    A restart of the application or a new standby needs consent. With nothing `wanted`, it carries out what
     the files say already. Raises FarmError if the change fails or the application does not start.
     """
     refuse_other_edits(cluster, config, name)
@@ -51,7 +52,9 @@ def change_mirror(cluster: Clients, config: Path, name: str, wanted: MirrorOptio
         raise BAD_MIRROR_CHANGE.error(option=f"module {name}", cause=cause, remedy=step)
     _refuse_own_directory(wanted)
     leaves = standby if wanted.other not in ("", standby) else ""
-    yield from _propose(plan, name, wanted.other or standby, operator, asks=bool(plan["restarts"] or leaves))
+    for remark in plan["notes"]:
+        yield Progress("plan", remark, kind="remark")
+    cluster.agree(lambda: _change_plan(plan, name, wanted.other or standby, leaves))
     if plan["text"]:
         with _kept_from_taking_over(cluster, name, leaves):
             yield from _commit_module_toml(cluster, config, name, plan["text"])
@@ -91,17 +94,18 @@ def _refuse_own_directory(wanted: MirrorOptions) -> None:
             raise BAD_MIRROR_CHANGE.error(option=path, cause="your shell is in it", remedy="Run `cd /` first")
 
 
-def _propose(plan: MirrorChangePlan, name: str, standby: str, operator: Operator, *, asks: bool) -> Steps[None]:
-    """Show the `plan` for a change of module `name`'s mirror, and with `asks` have the operator confirm it.
-
-    Raises if they decline. A plan that sets aside data on the node `standby` is refused under `--yes`.
-    """
-    if (loses := plan["loses"]) and operator.yes:
-        raise CHANGE_REPLACES_DATA.error(module=name, cause=loses, standby=standby)
-    for remark in plan["notes"]:
-        yield Progress("plan", remark, kind="remark")
-    if asks and not operator.yes:
-        operator.agree(f"{loses}. Set aside the data on {standby}?" if loses else f"Change module {name}?")
+def _change_plan(plan: MirrorChangePlan, name: str, standby: str, leaves: str) -> ChangePlan:
+    """Return the plan for the mirror of module `name`. `standby` is the new one; `leaves` the old one, if it moves."""
+    steps, risks = [], []
+    if leaves:
+        steps.append(PlanStep("stop", f"Stop {name} on {leaves}", leaves))
+        risks.append(Risk("standby-moves", f"{name} cannot fail over until {standby} has a replica"))
+    if plan["text"]:
+        steps.append(PlanStep("change-module", f"All nodes get the new module.toml of {name}"))
+    steps.append(PlanStep("change-mirror", "The mirror follows the module's files"))
+    if plan["restarts"]:
+        risks.append(Risk("restarts", f"The application of {name} restarts once"))
+    return ChangePlan(f"Change module {name}", tuple(steps), (*risks, *set_aside(standby, plan["loses"])))
 
 
 @contextmanager

@@ -37,7 +37,7 @@ from farmd.config.module.values import MIRROR_PORT, Balance, ModuleMode
 from farmd.config.safekit.package import is_package
 from farmd.config.toml_text import read_text, tables
 from farmd.findings.catalogue.databases import MODULE_SPREADS_DATABASE, NOT_MADE_DURABLE
-from farmd.findings.catalogue.operations import MODULE_EXISTS, MODULE_HAS_OTHER_VIPS, PLAN_LOSES_FILES
+from farmd.findings.catalogue.operations import MODULE_EXISTS, MODULE_HAS_OTHER_VIPS
 from farmd.findings.catalogue.usage import AFFINITY_NEEDS_FARM, OPTIONS_NEED_READY_MODULE, VIP_AMBIGUOUS, VIP_MISSING
 from farmd.findings.finding import Finding
 from farmd.model.answers import ModuleData, PlanData
@@ -45,6 +45,7 @@ from farmd.model.database_ports import DATABASE_PORTS
 from farmd.model.mirror import forecast
 from farmd.model.module_options import ReadyOptions
 from farmd.model.network.rules import Affinity, ServicePorts, may_be_site
+from farmd.operations.add_plan import GUESSED, plan_staged, propose, set_aside, with_risks
 from farmd.operations.change import patient_client
 from farmd.operations.clients import Clients
 from farmd.operations.module_change import (
@@ -100,13 +101,18 @@ def add_module(cluster: Clients, config: Path, new: NewModule, operator: Operato
         elif new == NewModule(source, new.name, macros=new.macros):
             findings: list[Finding] = []
             try:
-                store.add(config, source.absolute(), new.macros, name, findings.append)
+                with store.checked(config, source.absolute(), new.macros, name, findings.append) as staged:
+                    if (module := load_any(staged)).pair and not had_mirror:
+                        operator.check_containers(module)
+                    if module.pair and module.pair.nodes:  # The nodes' check needs the mirror's port.
+                        operator.offer_mirror_port(module.pair.nodes, module.pair.port)
+                    plan = plan_staged(cluster, config, staged, replaces=True)
             finally:  # A warning may explain the error.
                 yield from warnings_of(
                     "files", (printable(f"{finding.text}. {finding.remedy}.") for finding in findings)
                 )
-            if not had_mirror and has_mirror(folder):
-                operator.check_containers(load_any(folder))
+            cluster.agree(lambda: plan)
+            store.add(config, source.absolute(), new.macros, name)
         else:
             raise OPTIONS_NEED_READY_MODULE.error(source=source)
         text = f"module {name} is {result}: see `farmctl status {name}`"
@@ -141,10 +147,7 @@ def _backup_remark(folder: Path) -> str:
 
 
 def _add_from_template(cluster: Clients, config: Path, new: NewModule, name: str, operator: Operator) -> Steps[None]:
-    """Plan the module `new` from its template, have the operator confirm it, and store it beside `config` as `name`.
-
-    The operator sees only a plan that has passed the checks.
-    """
+    """Plan the module `new` from its template, get consent, and store it beside `config` as `name`."""
     source = new.source
     wanted = new.wanted
     plan = plan_with_open_port(operator, lambda: plan_module(cluster, source.name, name, wanted))
@@ -153,27 +156,24 @@ def _add_from_template(cluster: Clients, config: Path, new: NewModule, name: str
     plan["text"] = with_affinity(plan["text"], _affinity(config, current, plan["text"], new, operator))
     plan["text"] = with_data_settings(plan["text"], name, new.ack, new.backup)
     plan["text"] = with_declared_data(plan["text"], new.disposable, new.replicated)
-    with drafted(current, plan["text"], new) as draft:
-        with store.prepared(config, draft, {}, name):
-            pass  # It raises what `store.add` would raise.
+    with drafted(current, plan["text"], new) as draft, store.checked(config, draft, {}, name) as staged:
         if new.access_logs and load_any(draft).balance is Balance.FIXED:
             plan["notes"].append(f'access logs are read only with balance = "load": see `farmctl module edit {name}`')
+        first = {}
         if is_managed(config) and wanted.other:
             # The servers' check needs the mirror's port.
             pair = tables(plan["text"])
             operator.offer_mirror_port(pair.get("nodes", ()), pair.get("mirror_port", MIRROR_PORT))
-            patient_client(cluster).compare_configuration(module=name, module_toml=plan["text"], ask_all=True)
-        if is_managed(config) and "proxy" in tables(plan["text"]):  # Each node needs HAProxy, and the ports.
-            text = read_text(draft / MODULE_FILE)
-            patient_client(cluster).compare_configuration(module=name, module_toml=text, ask_all=True)
+            first = {"data_of": name, "data_on": cluster.client().configuration().node}
         _refuse_unprotected_data(cluster, config, name, plan, draft)
-        if not current.is_dir():
-            yield from propose(plan, wanted, operator)
-        elif difference := _difference(current, draft):
-            yield from propose(plan | {"text": difference}, wanted, operator, f"Add this to module {name}")
+        change = plan_staged(cluster, config, staged, replaces=False, **first)
+        if text := _difference(current, draft) if current.is_dir() else plan["text"]:
+            change = with_risks(change, GUESSED, *set_aside(wanted.other, plan.get("loses", "")))
+            yield from propose(cluster, change, text, _notes(plan, wanted))
         else:
             remark = f"there is nothing to add. To change or remove a setting, run `farmctl module edit {name}`"
             yield Progress("plan", remark, kind="remark")
+            cluster.agree(lambda: change)
             return
     with drafted(current, plan["text"], new) as draft:  # The module may have changed while the person read.
         store.add(config, draft, {}, name)
@@ -298,20 +298,8 @@ def plan_mirror(
     return {"nodes": [answer.node, other], "mirror_port": port}, answer.data["loses"]
 
 
-def propose(plan: PlanData, wanted: ReadyOptions, operator: Operator, ask: str = "Add this module") -> Steps[None]:
-    """Show the `plan` for a module, and ask the operator the question `ask`. Raises if they decline.
-
-    `--yes` skips the question, but then a plan that sets aside data on the other node is refused.
-    """
-    loses = plan.get("loses", "")
-    if loses and operator.yes:
-        raise PLAN_LOSES_FILES.error(peer=wanted.other, cause=loses)
-    yield Progress("plan", plan["text"], kind="result")
-    remarks = list(plan["notes"])
+def _notes(plan: PlanData, wanted: ReadyOptions) -> list[str]:
+    notes = list(plan["notes"])
     if wanted.other:
-        remarks.append(forecast.in_words(plan.get("starts_in_seconds", 0), plan.get("lease_ms", forecast.GONE_MS)))
-    for remark in remarks:
-        yield Progress("plan", remark, kind="remark")
-    if not operator.yes:
-        question = f"{loses}. Set aside the data on {wanted.other}" if loses else ask
-        operator.agree(f"{question}?", default=not wanted.other)
+        notes.append(forecast.in_words(plan.get("starts_in_seconds", 0), plan.get("lease_ms", forecast.GONE_MS)))
+    return notes

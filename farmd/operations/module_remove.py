@@ -243,11 +243,12 @@ def _await_return(cluster: Clients, survey: RemovalSurvey, removal: PlannedRemov
         is_gone = partial(_has_no_mirror, survey.on(node), name)
         has_mirror |= not (yield from wait(is_gone, _STOP_S, what=f"the end of the mirror on {node}"))
     if has_mirror:
-        lines.append("Its mirror has not ended yet: `farmctl status --verbose` lists it until then")
-    for node, units in () if has_mirror else removal.kept.items():
-        if not (yield from wait(partial(_are_running, survey.on(node), units), _BACK_S, what=listed(units))):
-            raise KEPT_SERVICE_DOWN.error(module=name, units=units, node=node)
-    lines += [step.text for step in survey.afterwards(removal) if step.code == "run-on"]
+        lines.append("Its mirror has not ended yet. See `farmctl status --verbose` and `farmctl events`")
+    else:
+        for node, units in removal.kept.items():
+            if not (yield from wait(partial(_are_running, survey.on(node), units), _BACK_S, what=listed(units))):
+                raise KEPT_SERVICE_DOWN.error(module=name, units=units, node=node)
+        lines += [step.text for step in survey.afterwards(removal) if step.code == "run-on"]
     if removal.replicas:
         node = removal.best_informed
         lines += module_advice.advice_on_mirror(removal.states[node], removal.replicas[node], runs=bool(removal.kept))

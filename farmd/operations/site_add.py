@@ -8,6 +8,7 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
+from farmd.base.phrases import listed
 from farmd.config.edit import Append, Set, edit
 from farmd.config.module import store
 from farmd.config.module.extend import with_uploads
@@ -17,9 +18,12 @@ from farmd.config.module.reader import MODULE_FILE, parse_module
 from farmd.config.module.values import ModuleConfig
 from farmd.config.toml_text import read_text
 from farmd.findings.catalogue.proxy import HOSTS_OF_APPLICATION, HOSTS_WITHOUT_MODULE
+from farmd.model.plans import ChangePlan, PlanStep
+from farmd.operations.add_plan import GUESSED, propose
+from farmd.operations.change import patient_client
 from farmd.operations.clients import Clients
-from farmd.operations.module_add import NewModule, drafted, plan_module, propose
-from farmd.operations.module_change import put_in_force, refuse_other_edits
+from farmd.operations.module_add import NewModule, drafted, plan_module
+from farmd.operations.module_change import is_managed, put_in_force, refuse_other_edits
 from farmd.operations.operator import Operator
 from farmd.operations.progress import Steps
 
@@ -45,7 +49,12 @@ def add_site(cluster: Clients, config: Path, new: NewModule, operator: Operator)
         changes = _difference(module.folder, site_text) + _difference(
             proxy_folder, read_text(proxy_draft / MODULE_FILE)
         )
-        yield from propose(plan | {"text": "\n".join(changes)}, new.wanted, operator, "Make this change")
+        if is_managed(config):
+            texts = {name: site_text, proxy: read_text(proxy_draft / MODULE_FILE)}
+            patient_client(cluster).compare_configuration(module_tomls=texts, ask_all=True)
+        steps = tuple(PlanStep("change-module", f"All nodes get the new files of {each}") for each in (name, proxy))
+        change = ChangePlan(f"Send the requests for {listed(new.wanted.hosts)} to {name}", steps, (GUESSED,))
+        yield from propose(cluster, change, "\n".join(changes), plan["notes"])
         with store.undone_if_refused(config, name), store.undone_if_refused(config, proxy):
             with store.copied(module.folder, {}, lambda _: None) as site_draft:
                 (site_draft / MODULE_FILE).write_bytes(site_text.encode())

@@ -72,7 +72,8 @@ def test_a_stale_replica_does_not_replace_the_good_one_after_a_removal(make_serv
     lab.power("node2", Power.OFF)
     database.wait_state(lab, "node1", "ALONE (Ready)")
     sql(lab, "CREATE TABLE late AS SELECT 7")
-    assert "on node1, as the replica on node2 lacks" in must(lab, "node1", "farmctl", "module", "remove", "db")
+    removed = must(lab, "node1", "farmctl", "module", "remove", "db", "--yes")
+    assert "on node1, as the replica on node2 lacks" in removed
     lab.power("node2", Power.ON)
     database.wait_mirror_removed(lab, "node2")
 
@@ -83,7 +84,7 @@ def test_a_stale_replica_does_not_replace_the_good_one_after_a_removal(make_serv
         never(done.returncode == 0, "a replica was replaced unasked")
         assert "may be newer" in done.stderr
 
-    done = lab.server("node1").run([*add, "node2"], text="y\n")
+    done = lab.server("node1").run([*add, "node2", "--yes", "--accept", "data-set-aside"])
     assert done.returncode == 0, done.stderr
     in_order(lab, "node1")
     # Now an earlier version of the module is kept, so a missing folder looks like a removal.

@@ -189,7 +189,7 @@ def test_a_node_that_returns_from_a_power_cut_prepares_the_new_release_and_keeps
 
 def test_a_removed_application_leaves_only_its_files_and_can_come_again(cluster):
     assert "application blog" in cluster.run("farmctl module remove blog-jobs").stdout
-    cluster.must("farmctl module remove blog")
+    cluster.must("farmctl module remove blog --yes")
 
     cluster.farm.wait("nothing is left", lambda: not cluster.traces("blog"), seconds=60)
     assert cluster.must("cat /srv/farm/.removed/blog-*/release/built/data", "node2") == "data\n"
@@ -203,7 +203,7 @@ def test_a_removed_application_leaves_only_its_files_and_can_come_again(cluster)
 
 
 def test_the_proxy_outlives_the_last_application(cluster):
-    cluster.must("farmctl module remove blog; farmctl module remove shop")
+    cluster.must("farmctl module remove blog --yes; farmctl module remove shop --yes")
 
     cluster.wait_healthy()
     assert cluster.get("shop").endswith("404")

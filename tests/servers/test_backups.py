@@ -165,7 +165,7 @@ def test_a_cluster_from_a_folder_makes_no_backup_until_its_data_are_restored(new
     must(new, "node1", "farmctl", "module", "drill", "db", "--standby")  # It begins with a backup that is due.
     assert count_snapshots() == before
 
-    sh(new, "node1", "farmctl apply /srv/cluster --restore")
+    sh(new, "node1", "farmctl apply /srv/cluster --restore --yes")
 
     wait_for(new, "a backup is made", lambda: backup(new, "node1")["at"])
     assert in_shop(new, "SELECT count(*) FROM orders") == "5000"

@@ -120,10 +120,9 @@ def test_a_module_that_it_lacks_goes_only_on_request_and_leaves_its_data(site):
     not_undone = site.lab.server("node3").run(["farmctl", "apply", FOLDER, "--prune", "--confirm", "30"])
     assert "--confirm undoes one revision" in not_undone.stderr
 
-    assert apply(site, "--prune")["changed"]
+    assert apply(site, "--prune", "--yes")["changed"]
 
     assert [module["name"] for module in site.lab.api("node1").modules().data["modules"]] == ["nginx"]
-    site.run("node1", "systemctl start postgresql@15-main")
     site.farm.wait("the data are there", lambda: database.sql(site.lab, "TABLE t", "10.77.0.11") == "7\n")
 
 

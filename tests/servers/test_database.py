@@ -201,8 +201,7 @@ def test_a_lost_primary_does_not_start_its_database_after_a_removal(lab: Lab) ->
         database.must(lab, node, "sh", "-ec", "systemctl disable postgresql; sync -f /")
     lose_power(lab, lost)
     database.wait_state(lab, left, "ALONE (Ready)")
-    database.must(lab, left, "farmctl", "module", "remove", "db")
-    database.must(lab, left, "systemctl", "start", "postgresql@15-main")
+    database.must(lab, left, "farmctl", "module", "remove", "db", "--yes")
 
     get_power(lab, lost)
     database.wait_mirror_removed(lab, lost)

@@ -42,8 +42,8 @@ def steps(lab, node, words):
     return [(step["code"], step["node"]) for step in answer(lab, node, f"{words} --dry-run")["data"]["steps"]]
 
 
-def add_sleeper(lab, name, mode="farm"):
-    text = f'mode = "{mode}"\\nservices = ["sleeper@{name}"]\\n'
+def add_sleeper(lab, name):
+    text = f'services = ["sleeper@{name}"]\\n'
     sh(lab, "node1", f"mkdir /etc/farmd/modules/{name}; printf '{text}' >/etc/farmd/modules/{name}/module.toml")
 
 
@@ -51,6 +51,9 @@ def test_nginx_serves_all_requests_and_only_what_farmd_has_started_stops(make_se
     lab = database.cloned_farm(make_servers)
     before = machines(lab)
     with Shoppers(lab, "/", pause_s=0.01, port=80) as clients:
+        files = sh(lab, "node1", "find /etc/farmd -printf '%p %T@\\n'")
+        assert steps(lab, "node1", f"module add nginx --vip {VIP} --yes") == [("add-module", "")]
+        assert sh(lab, "node1", "find /etc/farmd -printf '%p %T@\\n'") == files
         ctl(lab, "node1", f"module add nginx --vip {VIP} --yes")
         ctl(lab, "node1", "status --wait 120")
         assert "--yes" in farmctl(lab, "node2", "module remove nginx")[1]
@@ -82,8 +85,11 @@ def test_nginx_serves_all_requests_and_only_what_farmd_has_started_stops(make_se
     assert revision(lab) == first + 1
     assert {(n, m) for n in NODES for m in "abc" if runs(lab, n, f"sleeper@{m}")} == {("node2", "a")}
 
-    add_sleeper(lab, "d")
-    ctl(lab, "node1", "apply")
+    sh(lab, "node1", """mkdir /srv/d; echo 'services = ["sleeper@d"]' >/srv/d/module.toml""")
+    ctl(lab, "node1", "module add /srv/d")
+    sh(lab, "node1", "echo '# another' >>/srv/d/module.toml")
+    assert answer(lab, "node1", "module add /srv/d")["data"]["finding"] == "consent-needed"
+    assert "another" not in sh(lab, "node1", "cat /etc/farmd/modules/d/module.toml")
     Farm(lab).wait("it runs", lambda: all(runs(lab, node, "sleeper@d") for node in NODES), seconds=60)
     ctl(lab, "node3", "status --wait 120")
     sh(lab, "node3", "sync")
@@ -125,6 +131,12 @@ def test_a_database_runs_on_where_its_newest_data_are(make_servers):
     assert "farm" not in sh(lab, keeper, f"systemctl show {POSTGRESQL} -p DropInPaths")
     is_enabled = {node: lab.server(node).run(["systemctl", "is-enabled", "postgresql"]) for node in database.PAIR}
     assert [node for node, end in is_enabled.items() if end.returncode == 0] == [keeper]
+
+    again = f"module add postgresql --vip {VIP} --name db --with {former} --yes"
+    assert answer(lab, keeper, again)["data"]["accept"] == "data-set-aside"
+    ctl(lab, keeper, f"{again} --accept data-set-aside")
+    database.in_order(lab, keeper)
+    assert sql(lab, "TABLE late") == "7\n"
 
 
 def test_a_removal_waits_for_the_node_with_the_newer_replica(make_servers):

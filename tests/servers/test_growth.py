@@ -157,11 +157,11 @@ def test_a_module_is_removed_and_added_again_after_a_restart_of_farmd(lab: Lab) 
     sh(lab, "node1", "systemctl restart farmd")
     in_sync(lab, *PAIR)
     add_tablespace(lab, "node1", "early")
-    sh(lab, "node1", "farmctl module remove db --yes; systemctl start postgresql@15-main")
+    sh(lab, "node1", "farmctl module remove db --yes")
     wait_no_replica(lab, "node2")
     assert "fuse" not in sh(lab, "node1", "grep postgresql /proc/$(systemctl show -P MainPID farmd)/mountinfo || :")
 
-    sh(lab, "node1", "echo y | script -qec 'farmctl module add postgresql --name db --with node2' /dev/null")
+    sh(lab, "node1", "farmctl module add postgresql --name db --with node2 --yes --accept data-set-aside")
     in_sync(lab, *PAIR)
     assert sql(lab, "TABLE in_early") == "42\n"
 

@@ -64,9 +64,9 @@ def test_a_database_whose_image_became_read_only_on_a_full_disk_heals_when_there
 def test_a_removed_module_gives_its_files_back_on_both_servers(lab: Lab) -> None:
     sql(lab, "INSERT INTO old VALUES (0)")
     primary = database.primary(lab)
-    said = must(lab, database.other(primary), "farmctl", "module", "remove", "db")
+    said = must(lab, database.other(primary), "farmctl", "module", "remove", "db", "--yes")
     assert "out of the image" in said
-    assert f"run this on {primary}" in said
+    assert f"restarts on {primary}" in said
     assert "on the node with the data" in lab.server("node1").run(["farmctl", "rollback"]).stderr
     for node in PAIR:
         database.wait_mirror_removed(lab, node)

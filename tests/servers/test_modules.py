@@ -146,7 +146,7 @@ def test_a_unit_has_its_own_settings_again_when_its_module_no_longer_gives_it_an
     def add(*units: str) -> None:
         text = "".join(f'[settings.{unit}]\nNice = "5"\n' for unit in units)
         server.path("/srv/nice/module.toml").write_text(f'services = ["one", "two"]\n{text}')
-        said(lab, "module", "add", "/srv/nice")
+        said(lab, "module", "add", "/srv/nice", "--yes")
 
     def nice() -> list[str]:
         return server.run(["systemctl", "show", "--value", "--property=Nice", "one", "two"]).stdout.split()
@@ -158,7 +158,7 @@ def test_a_unit_has_its_own_settings_again_when_its_module_no_longer_gives_it_an
     Farm(lab).wait("both have the module's settings", lambda: nice() == ["5", "5"])
     add("two")
     Farm(lab).wait("one has its own settings", lambda: nice() == ["1", "5"])
-    said(lab, "module", "remove", "nice")
+    said(lab, "module", "remove", "nice", "--yes")
     Farm(lab).wait("both have their own settings", lambda: nice() == ["1", "1"])
 
 

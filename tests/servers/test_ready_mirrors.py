@@ -211,7 +211,7 @@ def test_the_second_server_goes_on_when_the_first_stays_off(lab: Lab, tmp_path: 
 
 def test_a_removed_module_leaves_an_ordinary_directory(lab: Lab) -> None:
     before = must(lab, "node2", "ls", "/srv/share")
-    must(lab, "node2", "farmctl", "module", "remove", "samba")
+    must(lab, "node2", "farmctl", "module", "remove", "samba", "--yes")
     assert "samba" not in [mirror["name"] for mirror in lab.api("node2").mirrors().data["mirrors"]]
     assert must(lab, "node2", "ls", "/srv/share") == before
     assert must(lab, "node2", "cat", "/srv/share/file") == "kept\n"

@@ -28,7 +28,7 @@ COUNT = "SELECT count(*) FROM orders"
 DATA = "/var/lib/postgresql/15/main"
 MODULE = "/etc/farmd/modules/nginx/module.toml"
 UPLOADS = "/srv/uploads"
-REBUILD = recipe("runbooks/all-nodes-lost.md", "./cluster --restore").strip().replace("./", "/srv/")
+REBUILD = recipe("runbooks/all-nodes-lost.md", "./cluster --restore").strip().replace("./", "/srv/") + " --yes"
 
 
 @pytest.fixture(scope="module")

@@ -147,7 +147,7 @@ def terminal_operator(session: Session, yes: bool) -> Operator:
 
     `yes` is the option --yes: go on, and open firewall ports, without asking.
     """
-    return Operator(
+    operator = Operator(
         yes=yes,
         is_present=sys.stdin is not None and sys.stdin.isatty(),
         agree=require_consent,
@@ -156,6 +156,9 @@ def terminal_operator(session: Session, yes: bool) -> Operator:
         offer_module_ports=partial(offer_for_module, session, yes=yes),
         check_containers=_check_containers,
     )
+    if session.consenter is not None and session.consenter.is_dry_run:
+        return replace(operator, offer_mirror_port=lambda *_: None, offer_module_ports=lambda *_: None)
+    return operator
 
 
 def _checked_uploads(given: list[str]) -> tuple[str, ...]:
@@ -278,7 +281,7 @@ def add(
     settings and files stay, but --affinity changes its rules. A module of mode mirror, or for another application, is
     refused.
 
-    A folder or package replaces a module of the same name. The old files are kept: see `farmctl rollback`.
+    A folder or package replaces a module of the same name, if you agree. `farmctl rollback` brings that back.
 
     To see beforehand what will happen with a folder or a .safe package, run `farmctl module check SOURCE`.
     """

@@ -92,6 +92,19 @@ def prepared(
 
 
 @contextmanager
+def checked(
+    farm_toml: Path, source: Path, macros: Mapping[str, str], name: str, warn: Warn = lambda _: None
+) -> Iterator[Path]:
+    """Do what `prepared` does, but write nothing beside `farm_toml`."""
+    check_name(name)
+    with copied(source, macros, warn, name) as staged:
+        with named_as(source, staged):
+            review(staged, warn)
+            fit_into_cluster(farm_toml, staged, macros)
+        yield staged
+
+
+@contextmanager
 def copied(source: Path, macros: Mapping[str, str], warn: Warn, name: str = "") -> Iterator[Path]:
     """Copy the module in `source` into a temporary folder, converted but not validated, and yield that folder.
 

@@ -119,12 +119,6 @@ KEY_NOT_REWRITTEN = refusal(
     "Make this change in an editor, then run `farmctl apply`",
     raises=FarmError,
 )
-CHANGE_REPLACES_DATA = refusal(
-    "change-replaces-data",
-    _MODULE,
-    "{cause}",
-    "If {standby} has the right files, copy them here first. Otherwise run this without --yes, and confirm",
-)
 CHANGE_FAILED = refusal(
     "mirror-change-failed",
     _MODULE,

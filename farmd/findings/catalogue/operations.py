@@ -65,12 +65,6 @@ MODULE_EXISTS = MODULE_HAS_OTHER_VIPS.variant(
     text="it exists already",
     remedy="To change it run `farmctl module edit {module}`. For another module, add --name NAME",
 )
-PLAN_LOSES_FILES = refusal(
-    "plan-loses-files",
-    "--with {peer}",
-    "{cause}",
-    "If {peer} has the right data, run this there. Otherwise run it here without --yes, and confirm",
-)
 PEER_MAY_BE_NEWER = refusal(
     "peer-may-be-newer",
     "module {module}",

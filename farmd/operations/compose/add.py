@@ -26,8 +26,10 @@ from farmd.config.module.reach import refuse_unfit_clients, with_allow_from
 from farmd.findings.catalogue import stacks as findings
 from farmd.findings.catalogue.upload_folders import UPLOADS_NOT_MOUNTED
 from farmd.findings.catalogue.usage import VIP_AMBIGUOUS, VIP_MISSING
+from farmd.model.plans import ChangePlan, PlanStep
 from farmd.model.rolling import APP_CHECK_S, ReleaseOrder
 from farmd.operations import archive, follower
+from farmd.operations.add_plan import GUESSED, is_dry_run, propose
 from farmd.operations.apps.plan import module_texts, proxy_change
 from farmd.operations.change import patient_client
 from farmd.operations.clients import Clients
@@ -68,8 +70,11 @@ def add_stack(
     release.refuse_obstacles(stack, name, texts, [vip], accepted)
     mirror = plan_mirror(cluster, config, wanted.other, operator)[0] if wanted.other else {}
     release.require_nodes(cluster, project.engine.name, stack, [wanted.other] if wanted.other else ())
-    stack = yield from release.with_images(project, stack, None, is_first=True)
-    release.refuse_obstacles(stack, name, texts, [vip], accepted)  # Now with the ports and volumes of the images.
+    if is_dry_run(cluster):
+        yield Progress("plan", "no image is fetched or built, so their ports and volumes are left out", kind="remark")
+    else:
+        stack = yield from release.with_images(project, stack, None, is_first=True)
+        release.refuse_obstacles(stack, name, texts, [vip], accepted)  # Now with the ports and volumes of the images.
 
     compose = stacks.ComposeSettings(project.name, project.engine.name, tuple(picked))
     site = {"hosts": wanted.hosts, "port": _site_port(name, stack, texts, wanted.ports)} if wanted.hosts else {}
@@ -82,11 +87,11 @@ def add_stack(
     changes |= proxy_change(cluster, name, texts, vip) if site else {}
     patient_client(cluster).compare_configuration(module_tomls=changes, ask_all=True)
 
-    yield Progress("plan", changes[name], kind="result")
-    for note in _notes(name, stack, wanted.other, has_clients=bool(ports or site)):
-        yield Progress("plan", printable(note), kind="remark")
-    if not operator.yes:
-        operator.agree("Add this module?", default=not wanted.other)
+    steps = tuple(PlanStep("add-module", f"All nodes get the module {module}") for module in changes)
+    steps += (PlanStep("deploy", f"Stop the plain Compose, and start {name} as its first release"),)
+    notes = _notes(name, stack, wanted.other, has_clients=bool(ports or site))
+    plan = ChangePlan(f"Add module {name}", steps, (GUESSED,))
+    yield from propose(cluster, plan, changes[name], list(map(printable, notes)))
     source = yield from release.write_release(stack, None)
     try:
         first = ReleaseOrder(source=source, is_unpacked=True, check_timeout_seconds=APP_CHECK_S, force=True)

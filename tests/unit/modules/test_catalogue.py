@@ -35,6 +35,7 @@ from farmd.findings.catalogue.files import (
 from farmd.findings.catalogue.operations import MODULE_HAS_OTHER_VIPS
 from farmd.host import datafolders, systemd
 from farmd.model.module_options import ReadyOptions
+from farmd.model.plans import ChangePlan, Consent
 from farmd.modules import catalogue
 from farmd.operations import module_add
 from farmd.operations.module_add import refuse_lost_vips
@@ -172,7 +173,8 @@ def test_add_says_how_long_clients_will_wait_and_what_it_sets(
     plan = asyncio.run(catalogue.plan(name, wanted, "node1", {}))
     data: Any = {"text": plan.text, "notes": plan.notes, "starts_in_seconds": plan.start_s}
 
-    Session(Path()).follow(module_add.propose(data, wanted, MagicMock(yes=True)))
+    session, change = Session(Path()), ChangePlan("Add it", ())
+    session.follow(module_add.propose(session, change, data["text"], module_add._notes(data, wanted)))
 
     said = " ".join(capsys.readouterr().err.split())
     assert f"clients wait {wait} Its recovery from the crash comes on top" in said
@@ -322,9 +324,11 @@ def test_a_refused_add_shows_no_plan(
     client, wanted = MagicMock(), ReadyOptions("192.0.2.100", other="node2")
     client.modules().data = {"modules": [{"name": has, "mode": "mirror", "vips": [wanted.vip]}]}
     client.plan_module().data = {"text": 'mode = "mirror"', "notes": ["node2 loses its files"]}
-    client.compare_configuration.side_effect = Refused("module db", "node2 does not answer", "Bring it back")
+    refusal = Refused("module db", "node2 does not answer", "Bring it back")
+    monkeypatch.setattr(module_add, "plan_staged", MagicMock(side_effect=refusal))
+    monkeypatch.setattr(module_add, "_refuse_unprotected_data", MagicMock())
     monkeypatch.setattr(Session, "client", lambda _: client)
-    monkeypatch.setattr("farmd.config.module.store.prepared", MagicMock())
+    monkeypatch.setattr("farmd.config.module.store.checked", MagicMock())
 
     monkeypatch.setattr(module_add, "is_managed", lambda _: True)
     session = Session(Path())
@@ -343,7 +347,10 @@ def test_a_module_that_is_replaced_needs_no_first_copy(monkeypatch: pytest.Monke
     monkeypatch.setattr("farmd.config.module.store.add", MagicMock())
     monkeypatch.setattr(module_add, "put_in_force", put_in_force)
 
-    install.add(Session(Path()), folder, config=tmp_path / "farm.toml")
+    monkeypatch.setattr("farmd.config.module.store.fit_into_cluster", MagicMock())
+    monkeypatch.setattr(install, "offer_for_mirror", MagicMock())
+
+    install.add(Session(Path(), consenter=Consent(yes=True)), folder, config=tmp_path / "farm.toml")
     assert put_in_force.call_args.args[2] == "module db is replaced: see `farmctl status db`"
 
 

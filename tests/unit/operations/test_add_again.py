@@ -49,12 +49,12 @@ def folder(tmp_path, monkeypatch):
 
 def add(folder, agree=None, plan=PLAN, **options):
     """Add nginx, and return the lines that are shown."""
-    cluster = MagicMock()
+    cluster = MagicMock(consenter=None, agree=agree or MagicMock())
     client = cluster.patient().client()
     client.modules().data = {"modules": [{"name": "nginx", "mode": "farm", "vips": ["192.0.2.77"]}]}
     client.plan_module().data = {"text": plan, "notes": []}
     new = module_add.NewModule(Path("nginx"), wanted=ReadyOptions("192.0.2.77"), **options)
-    steps = module_add.add_module(cluster, folder.parents[1] / "farm.toml", new, MagicMock(yes=not agree, agree=agree))
+    steps = module_add.add_module(cluster, folder.parents[1] / "farm.toml", new, MagicMock())
     return [line for step in steps for line in step.text.splitlines()]
 
 
