@@ -128,6 +128,8 @@ CHANGES = {
     "restore": _planned("restore", "module restore"),
     "secret": _planned("secret", "module secret"),
     # This machine
+    "add-module": _in_farmctl("module add"),  # It reads the person's files. Those go to farmd as "configure".
+    "change-module": _in_farmctl("module change"),
     "init": _in_farmctl("init"),
     "join": _in_farmctl("join"),
     "restore-cluster": _in_farmctl("cluster restore"),

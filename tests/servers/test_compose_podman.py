@@ -38,5 +38,6 @@ def test_it_is_protected_fails_over_is_updated_and_is_given_back(make_servers, p
         assert containers(lab, "node2") == []
 
     ctl(lab, "node1", "module remove shop --yes")
+    assert containers(lab, "node1") != []
     compose(lab, "node1", "up --detach --wait")
     assert {1, *shoppers.acknowledged} <= orders(lab, address="10.77.0.11")
