@@ -14,7 +14,8 @@ from farmd.base.envelope import envelope
 from farmd.base.errors import FarmError
 from farmd.base.net.codec import to_json
 from farmd.base.phrases import listed
-from farmd.config.module.values import PairConfig
+from farmd.config.module.declared_data import is_disposable
+from farmd.config.module.values import ModuleConfig, PairConfig
 from farmd.findings.catalogue.cluster_folder import FIRST_DIRECTORY_MISSING, FIRST_PRIMARY_LOSES_DATA, FOLDER_NOT_UNDONE
 from farmd.findings.catalogue.restoring import NOTHING_TO_RESTORE, RESTORE_NOT_CONFIRMABLE
 from farmd.model.answers import PlanData
@@ -142,7 +143,7 @@ class FolderRequest:
             parts.append(patient_client(self.cluster).compare_configuration(**wanted).data["difference"])
             for module in staged.config.modules:
                 if module.pair and module.name in order.first_primaries:
-                    parts.append(self._examine_mirror(module.name, module.pair))
+                    parts.append(self._examine_mirror(module, module.pair))
             apply_folder.check_order(self.cluster, now, order)
         publisher = self.cluster.on(None if order.publisher == now.config.me.name else order.publisher)
         shared = [shared.path for shared in staged.config.shared if not shared.application]
@@ -164,18 +165,20 @@ class FolderRequest:
         patient_call = partial(despite_restarts, call)
         return patient_call() if self.is_dry_run else plan_with_open_port(self.operator, patient_call)
 
-    def _examine_mirror(self, name: str, pair: PairConfig) -> str:
-        """Return a note on what starting the new mirror `name` does to both nodes.
+    def _examine_mirror(self, module: ModuleConfig, pair: PairConfig) -> str:
+        """Return a note on what starting the new mirror of `module` does to both nodes.
 
-        Raises Refused if the wrong node's data might win.
+        Raises Refused if the wrong node's data might win, or its database would lose commits.
         """
-        first, standby = pair.nodes
+        name, (first, standby) = module.name, pair.nodes
         client = self.cluster.on(first).client()
         is_restored = self.restores and pair.backup is not None
         directories = list(pair.directories)
+        services = () if is_restored or is_disposable(module) else module.services
+        examine = partial(client.examine_mirror, directories, standby, pair.port, services)
         while True:
             try:
-                examination = self._with_open_ports(lambda: client.examine_mirror(directories, standby, pair.port).data)
+                examination = self._with_open_ports(examine).data
                 break
             except FarmError as error:
                 if not (is_restored and FIRST_DIRECTORY_MISSING.matches(error)):
