@@ -190,6 +190,7 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
     daemon.add(ServerCertificate(config, daemon.emit))
     operations = Operations(config, daemon.launcher, nodes, daemon.heard, coordinator.between_changes, daemon.emit)
     coordinator.refuse_during_operation = operations.refuse_change
+    coordinator.running_operations = lambda: [record.ident for record in operations.book.open if record.is_running]
     daemon.add(operations)
     daemon.add(Uploads(config.state_dir, config.me.name, operations))
     daemon.add(ErrandRoutes(config, daemon.launcher, operations))

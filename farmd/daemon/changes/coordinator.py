@@ -138,6 +138,8 @@ class ChangeCoordinator:
         """A command has finished an install, and farmd has not read those files yet."""
         self.refuse_during_operation: Callable[[str], Awaitable[None]] = _refuse_nothing
         """Raises Refused while a planned operation runs, unless it is the one whose ident is passed."""
+        self.running_operations: Callable[[], Collection[str]] = tuple
+        """Returns the idents of the planned operations that run."""
         self.before_missed_changes: Callable[[Revision, Revision], Awaitable[None]] = _note_nothing
         """Gets this node's revision and the next, before it installs changes in which it has not taken part."""
         self.after_change: Callable[[Revision, Revision], Awaitable[None]] = _note_nothing

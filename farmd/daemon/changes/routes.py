@@ -266,8 +266,9 @@ class ConfigurationRoutes(Controller):
         draft = await self._coordinator.prepare(partial(self._draft, body, view, heard))
         firsts = {body.data_of: body.data_on, **(body.first_primaries or {})}
         contents = [MirrorContent(module, str(node)) for module, node in firsts.items() if module]
-        plan = configuration_plan(draft, body, is_in_operation=bool(operation))
-        if not operation:
+        is_in_operation = operation in self._coordinator.running_operations()
+        plan = configuration_plan(draft, body, is_in_operation=is_in_operation)
+        if not is_in_operation:
             await refuse_unsafe_removals(draft, self._call)
             plan = await with_first_data(plan, draft, contents, self._call)
 

@@ -285,7 +285,6 @@ class SharedPaths(Controller):
 
     async def _begin(
         self,
-        request: Request,
         consent: Consent,
         *,
         action: str = "publish",
@@ -314,8 +313,7 @@ class SharedPaths(Controller):
         sync_request = calls.SyncRequest(
             paths, accept, note[:200], by, scan, version, source, owner, roll, prefers_turns, is_exact
         )
-        is_in_operation, newest = "farmd-operation" in request.headers, self._data()["version"]
-        plan = sync_plan(action, sync_request, self._config.me.name, newest, is_in_operation=is_in_operation)
+        plan = sync_plan(action, sync_request, self._config.me.name, self._data()["version"])
         return Prepared(plan, partial(self._call_agent, calls.BeginSyncJob(action, sync_request)))
 
     async def _job(self, request: Request, job: str) -> Mapping[str, Any]:

@@ -20,11 +20,8 @@ LOSSES = {
 """By the code of the risk."""
 
 
-def sync_plan(action: str, request: SyncRequest, me: str, version: int, *, is_in_operation: bool) -> ChangePlan:
-    """Return the plan of the job `action` on the node `me`, whose newest version of a shared path is `version`.
-
-    `is_in_operation`: the job is a step of planned work, whose own plan has asked for the consent.
-    """
+def sync_plan(action: str, request: SyncRequest, me: str, version: int) -> ChangePlan:
+    """Return the plan of the job `action` on the node `me`, whose newest version of a shared path is `version`."""
     paths = listed(list(request.paths)) if request.paths else "the shared paths"
     risks = [Risk(code, text, Needs.CODE) for code, text in LOSSES.items() if code in request.accept]
     stage = PlanStep("stage", "Each node receives the files, and validates them. If one refuses, no node switches")
@@ -38,7 +35,7 @@ def sync_plan(action: str, request: SyncRequest, me: str, version: int, *, is_in
             goal = f"version {request.version}" if request.version else "the version before"
             what = f"Take {paths} back to {goal}"
             steps = (stage, PlanStep("switch", "The nodes switch to those files"))
-            if not (is_in_operation or request.roll):
+            if not request.roll:  # Else it is a step of planned work, whose own plan has asked for the consent.
                 risks.append(Risk("rolled-back", f"Clients get the files of {goal} again. No migration is undone"))
         case "discard":
             what = f"Undo the changes of {paths} on {me}"

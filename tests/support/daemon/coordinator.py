@@ -136,6 +136,7 @@ def api_of(keeper: ChangeCoordinator) -> ConfigurationRoutes:
 
 async def agreed_change(api: ConfigurationRoutes, **body: Any) -> Any:
     """Plan the change `body`, and run it as a step of planned work, whose own plan has the consent."""
+    api._coordinator.running_operations = lambda: ["7"]
     request = Mock(headers={"farmd-operation": "7"}, **{"state.caller": Caller("ops", AccessRole.ADMIN)})
     return await (await api._change(request, ChangeBody(**body))).run()
 

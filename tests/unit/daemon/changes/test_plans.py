@@ -127,10 +127,12 @@ def test_neither_a_rollback_nor_another_mode_nor_a_deleted_folder_ends_a_mirror(
     farm.refuses(CHANGE_ENDS_MIRROR, yes=True)
 
 
-def test_the_commit_of_planned_work_passes(farm, monkeypatch):
+def test_the_commit_of_planned_work_passes_only_while_that_work_runs(farm, monkeypatch):
     farm.client.change_configuration(**NEW_DB)
     monkeypatch.setenv(OPERATION_VARIABLE, "7")
+    farm.refuses(CHANGE_ENDS_MIRROR, module_tomls={"db": "", "jobs": ""}, yes=True)
 
+    farm.cluster.keepers["node0"].running_operations = lambda: ["7"]
     farm.client.change_configuration(module_tomls={"db": "", "jobs": ""})
 
     assert not farm.cluster.files("node2").modules
