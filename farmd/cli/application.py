@@ -6,6 +6,7 @@ from __future__ import annotations
 import shlex
 from contextlib import ExitStack
 from dataclasses import replace
+from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
 
@@ -15,6 +16,7 @@ from farmd.base.places import DEFAULT_CONFIG
 from farmd.base.terminal import printable
 from farmd.cli.cluster.firewall import offer_for_module
 from farmd.cli.output import print_note
+from farmd.cli.release_plan import show_release_plans
 from farmd.cli.remote_deploy import deploy_remotely
 from farmd.cli.session import Session
 from farmd.client import Client
@@ -22,24 +24,25 @@ from farmd.config.app.reader import parse_app, read_app_text
 from farmd.config.app.values import APP_FILE
 from farmd.config.upload_folders import application_uploads
 from farmd.findings.catalogue.applications import APPLICATION_OPTION_UNFIT, BAD_APPLICATION_VIP
+from farmd.model.plans import ChangePlan
 from farmd.model.rolling import APP_CHECK_S, ReleaseOrder
 from farmd.operations import archive, follower
 from farmd.operations.apps.deploy import AppOrder
 from farmd.operations.apps.plan import plan_release, show_plan
 from farmd.operations.apps.working_copy import copy_release
+from farmd.operations.progress import Steps
 from farmd.operations.sync import left_out_text
 
 _KIND = "application"
 
 
 def deploy_application(
-    session: Session, release: ReleaseOrder, vip: str, *, dry_run: bool, yes: bool, remote: Client | None = None
+    session: Session, release: ReleaseOrder, vip: str, *, yes: bool, remote: Client | None = None
 ) -> None:
     """Deploy the application in the folder `release.source`, and print the progress. Raises FarmError.
 
-    A folder that `release.is_unpacked` is deleted in any case. `vip` is for a new proxy. With `dry_run`, only show what
-    would be made. With `yes`, ports are opened in the firewalls without asking. With `remote`, the release is
-    uploaded to that node.
+    A folder that `release.is_unpacked` is deleted in any case. `vip` is for a new proxy. With `yes`, ports are
+    opened in the firewalls without asking. With `remote`, the release is uploaded to that node.
     """
     folder = Path(release.source)
     with ExitStack() as cleanup:
@@ -53,19 +56,18 @@ def deploy_application(
             copied = copy_release(folder, is_built_on_nodes=bool(app.prepare), uploads=app.uploads)
             cleanup.callback(archive.remove_unpacked, str(copied.folder))
             if copied.left_out:
-                print_note(left_out_text(copied.left_out, is_whole=dry_run))
+                print_note(left_out_text(copied.left_out, is_whole=session.is_dry_run))
             note = release.note or commit_note(folder)
             release = replace(release, source=str(copied.folder), note=note, is_unpacked=True)
         if remote is not None:
             session.follow(deploy_remotely(remote, app.name, release))
             return
-        if dry_run:
-            session.follow(show_plan(session, plan_release(session, text, path, vip), release.source))
-            return
+        order = AppOrder(app.name, release, vip)
+        if session.is_dry_run:
+            show_release_plans(session, _review(session, order, text, path))
         before = session.client().configuration().data["modules"]
-        deployment = follower.begin(session, _KIND, AppOrder(app.name, release, vip))
         cleanup.pop_all()  # The deployment may outlast farmctl, and removes the files itself.
-    session.follow(follower.follow(session, deployment))
+    session.follow(follower.start(session, _KIND, order, partial(archive.remove_unpacked, release.source)))
     for name in set(app.uploads).difference(module_values(before.get(app.name, "")).get("uploads", ())):
         if any(path.is_file() and not path.name.startswith(".") for path in (folder / name).rglob("*")):
             copy = shlex.join(["cp", "-a", f"{folder / name}/.", str(application_uploads(app.name) / name)])
@@ -73,6 +75,12 @@ def deploy_application(
     for module, module_text in session.client().configuration().data["modules"].items():
         if before.get(module) != module_text:
             offer_for_module(session, DEFAULT_CONFIG, module, yes=yes)
+
+
+def _review(session: Session, order: AppOrder, text: str, path: Path) -> Steps[list[ChangePlan]]:
+    """Yield what `order` would change, whose `farm-app.toml` at `path` has `text`, and return its plan."""
+    yield from show_plan(session, plan_release(session, text, path, order.vip), order.release.source)
+    return [follower.plan(session, _KIND, order)]
 
 
 def roll_back_application(session: Session, name: str, release: ReleaseOrder) -> None:

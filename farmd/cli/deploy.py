@@ -15,10 +15,10 @@ import typer
 from farmd.base.errors import reason
 from farmd.base.files.links import real_path
 from farmd.base.terminal import printable
-from farmd.cli.cluster.firewall import FirewallYes
 from farmd.cli.operation import AbortOption, AttachOption, ResumeOption, steered
-from farmd.cli.options import LastNodeOption, WithinOption
+from farmd.cli.options import LastNodeOption, WithinOption, YesOption
 from farmd.cli.output import print_note
+from farmd.cli.release_plan import show_release_plans
 from farmd.cli.session import Session, verb
 from farmd.cli.sync import NoteOption
 from farmd.config.app.values import APP_FILE
@@ -27,9 +27,11 @@ from farmd.findings.catalogue.releases import BAD_ARCHIVE, DEPLOY_USAGE
 from farmd.findings.catalogue.rolling import DEPLOY_SOURCE_MISSING
 from farmd.findings.catalogue.sync import NOT_A_RELEASE
 from farmd.model.operations import DEPLOYMENT
+from farmd.model.plans import ChangePlan
 from farmd.model.rolling import APP_CHECK_S, CHECK_S, DRAIN_S, ReleaseOrder
 from farmd.operations import archive, follower
 from farmd.operations.deploy import find_target
+from farmd.operations.progress import Steps
 from farmd.operations.sync import sync
 
 
@@ -55,7 +57,6 @@ def deploy(
         list[str] | None,
         typer.Option("--accept", metavar="overwrite|empty", help="Set unpublished changes aside; deploy an empty DIR"),
     ] = None,
-    dry_run: Annotated[bool, typer.Option("--dry-run", "-n", help="Only show what would change")] = False,
     canary: Annotated[
         int | None,
         typer.Option(
@@ -77,7 +78,7 @@ def deploy(
     vip: Annotated[
         str, typer.Option("--vip", metavar="ADDRESS", help="For the proxy of a first application", show_default=False)
     ] = "",
-    yes: FirewallYes = False,
+    yes: YesOption = False,
     url: Annotated[
         str | None,
         typer.Option("--url", metavar="URL", help="Upload the application to this node  [env: FARMCTL_URL]"),
@@ -108,7 +109,7 @@ def deploy(
     """
     is_steering = attach or resume or abort
     has_one_task = bool(image) != (is_steering or directory is not None)
-    if not has_one_task or (dry_run and (image or is_steering)):
+    if not has_one_task:
         raise DEPLOY_USAGE.error()
     remote = None
     if url := url or os.environ.get("FARMCTL_URL"):
@@ -117,7 +118,7 @@ def deploy(
         local_options = {
             "--to": to and not image,
             "--accept": accept,
-            "--dry-run": dry_run,
+            "--dry-run": session.is_dry_run,
             "--force": force,
             "--vip": vip,
         }
@@ -157,25 +158,30 @@ def deploy(
         stack.deploy_images(session, order, to or "", image, remote)
         return
     if is_stack:
-        stack.deploy_stack(session, order, to or "", dry_run=dry_run, yes=yes)
+        stack.deploy_stack(session, order, to or "", yes=yes)
         return
     if is_application:
         from farmd.cli.application import deploy_application
 
-        deploy_application(session, order, vip, dry_run=dry_run, yes=yes, remote=remote)
+        deploy_application(session, order, vip, yes=yes, remote=remote)
         return
     with ExitStack() as unpacked:
         if is_unpacked:
             unpacked.callback(archive.remove_unpacked, source)
         if vip:
             raise APPLICATION_OPTION_UNFIT.error(option="--vip", cause="it is only for an application")
-        paths = [find_target(session, source, target)]
-        if dry_run:
-            session.follow(sync(session, "compare", paths, source=source, owner=owner, is_exact=is_unpacked))
-            return
-        deployment = follower.begin(session, "deploy", replace(order, paths=paths))
-        unpacked.pop_all()  # The deployment may outlast farmctl, and removes the files itself.
-    session.follow(follower.follow(session, deployment))
+        order = replace(order, paths=[find_target(session, source, target)])
+        if session.is_dry_run:
+            show_release_plans(session, _compare(session, order))
+        remove_files = unpacked.pop_all().close  # The deployment may outlast farmctl, and removes the files itself.
+    session.follow(follower.start(session, "deploy", order, remove_files))
+
+
+def _compare(session: Session, order: ReleaseOrder) -> Steps[list[ChangePlan]]:
+    """Yield the files that `order` would change, and return its plan."""
+    wanted = {"source": order.source, "owner": order.owner, "is_exact": order.is_unpacked}
+    yield from sync(replace(session, consenter=None), "compare", order.paths or (), **wanted)
+    return [follower.plan(session, "deploy", order)]
 
 
 def _subject(directory: Path | None, to: str | None) -> str:

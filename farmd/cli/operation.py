@@ -35,7 +35,7 @@ def steered(
     gets `changes` in place of those fields of its order.
     """
     commands = [name for name, is_given in (("attach", attach), ("resume", resume), ("abort", abort)) if is_given]
-    if len(commands) + has_order > 1:
+    if len(commands) + (has_order or session.is_dry_run) > 1:
         raise STEERING_USAGE.error()
     if commands:
         from farmd.operations.follower import steer

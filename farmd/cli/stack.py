@@ -12,7 +12,7 @@ from pathlib import Path
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.base.terminal import printable
 from farmd.cli.cluster.firewall import offer_for_module
-from farmd.cli.module.install import terminal_operator
+from farmd.cli.release_plan import show_release_plans
 from farmd.cli.remote_deploy import deploy_remotely
 from farmd.cli.session import Session
 from farmd.client import Client
@@ -24,7 +24,7 @@ from farmd.operations import archive, follower
 from farmd.operations.apps.plan import module_texts
 from farmd.operations.compose.deploy import KIND_NAME, StackOrder
 from farmd.operations.compose.release import stack_modules
-from farmd.operations.compose.update import update_stacks
+from farmd.operations.compose.update import plan_updates, update_stacks
 
 
 def is_for_stack(session: Session, source: str, to: str | None) -> bool:
@@ -35,13 +35,15 @@ def is_for_stack(session: Session, source: str, to: str | None) -> bool:
     return to in modules if to else bool(modules)
 
 
-def deploy_stack(session: Session, release: ReleaseOrder, module: str, *, dry_run: bool, yes: bool) -> None:
+def deploy_stack(session: Session, release: ReleaseOrder, module: str, *, yes: bool) -> None:
     """Deploy the Compose folder `release.source` to `module`, or to all of its modules. Raises FarmError."""
     before = module_texts(session)
     try:
         if release.owner:
             raise STACK_USAGE.error(subject="--owner", cause="a stack's files keep their owners", step="Leave it out")
-        session.follow(update_stacks(session, release, module, terminal_operator(session, yes), dry_run=dry_run))
+        if session.is_dry_run:
+            show_release_plans(session, plan_updates(session, release, module))
+        session.follow(update_stacks(session, release, module))
     finally:
         if release.is_unpacked:
             archive.remove_unpacked(release.source)

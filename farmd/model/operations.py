@@ -136,11 +136,21 @@ class OperationProgress(TypedDict):
 
 @dataclass(frozen=True, slots=True)
 class RemovalOrder:
-    """The removal of `node` from the cluster, with the options of `farmctl node remove`."""
+    """The removal or replacement of `node`. With `force` and `alone` as in `RekeyOrder`."""
 
     node: str
     force: bool = False
     alone: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class RekeyOrder:
+    """New keys for the cluster."""
+
+    force: bool = False
+    """Even if other nodes are away, and do not get them."""
+    alone: bool = False
+    """Even without a quorum."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,6 +19,7 @@ from farmd.base.net.codec import from_json, to_json
 from farmd.findings.catalogue import kinds_by_code
 from farmd.model.envelope import OPERATION_VARIABLE
 from farmd.model.operations import OperationRecord
+from farmd.model.plans import Consent
 from farmd.operations import clock
 from farmd.operations.clients import Clients
 from farmd.operations.kinds import load_kind
@@ -55,8 +56,9 @@ def main(words: Sequence[str]) -> None:
 
     # The client names both to farmd: the person for the history, and the operation for its lock.
     os.environ.update({"SUDO_USER": record.by, OPERATION_VARIABLE: record.ident})
-    cluster = replace(cluster, consenter=replace(record.consent, plan=""))  # Each step has a plan of its own.
-    steps = conduct(load_kind(record.kind), record, cluster, store)
+    kind = load_kind(record.kind)
+    consent = Consent(record.consent.yes or kind.owns_modules, record.consent.accept)  # Each step has its own plan.
+    steps = conduct(kind, record, replace(cluster, consenter=consent), store)
     _interrupt_when(cancel_file(given.log))
     run(steps, partial(_log_step, given.log))
 

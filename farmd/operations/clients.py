@@ -18,6 +18,18 @@ DEFAULT_TIMEOUT_S = 5.0
 _FRESH_S = 0.2
 
 
+class _PlanTaken(Exception):
+    def __init__(self, plan: ChangePlan) -> None:
+        self.plan = plan
+
+
+class _PlanTaker:
+    is_dry_run = True
+
+    def consent_to(self, plan: ChangePlan) -> Consent:
+        raise _PlanTaken(plan)
+
+
 @dataclass(frozen=True, slots=True)
 class Clients:
     """A factory of API clients for one node, reached through the local farmd's socket."""
@@ -48,6 +60,19 @@ class Clients:
         consent = Consent() if self.consenter is None else self.consenter.consent_to(plan)
         require_consent(make_plan() if clock.now_s() - began_s > _FRESH_S else plan, consent)
         return consent
+
+    @property
+    def is_dry_run(self) -> bool:
+        """Whether changes are only planned."""
+        return self.consenter is not None and self.consenter.is_dry_run
+
+    def plan_of(self, ask: Callable[[Client], object]) -> ChangePlan:
+        """Return the plan of the change that `ask` requests of a client, which is not made. Raises its refusal."""
+        try:
+            ask(replace(self, consenter=_PlanTaker()).client())
+        except _PlanTaken as taken:
+            return taken.plan
+        raise AssertionError("the request is no change")
 
     def on(self, node: str | None) -> Self:
         """Return a copy whose clients address `node`; None is the local node."""

@@ -7,6 +7,7 @@ Each node is checked before it has clients again, and a failure undoes it all.
 from __future__ import annotations
 
 import os
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -20,10 +21,13 @@ from farmd.findings.catalogue import rolling
 from farmd.findings.catalogue.api import OUT_OF_RANGE
 from farmd.findings.catalogue.applications import DEPLOY_TO_APPLICATION, NO_APP_FILE
 from farmd.findings.catalogue.sync import NOTHING_IS_SHARED, SYNC_UNDONE, UNKNOWN_SYNC_WORD
+from farmd.model.answers import FarmStatus
+from farmd.model.plans import ChangePlan, Needs, PlanStep, Risk
 from farmd.model.rolling import RELEASE_ACTIONS, CanaryData, ReleaseOrder
 from farmd.operations import clock, follower
 from farmd.operations.archive import remove_unpacked
 from farmd.operations.clients import Clients
+from farmd.operations.planning import away_risks, last_node_risks, member_status, serving_nodes
 from farmd.operations.progress import Polls, Progress, Steps, run, uninterrupted
 from farmd.operations.release import StagedRelease
 from farmd.operations.roll_leases import NodeGone
@@ -35,6 +39,13 @@ _RELOAD_S = 0.3
 """A reload command may only send a signal. A probe right after it would ask the old workers."""
 _JUDGE_S = 0.5
 _NOUNS = {"deploy": "deployment", "publish": "publication", "rollback": "rollback"}
+_VERBS = {"deploy": "Deploy", "publish": "Publish", "rollback": "Roll back"}
+_ACCEPTED = {
+    "overwrite": "Unpublished changes on the nodes are set aside",
+    "empty": "The release may be empty",
+    "stale": "It may replace a newer version",
+    "unhealthy": "It is kept even if it breaks a check",
+}
 
 
 def find_target(cluster: Clients, source: str, target: str | None) -> str:
@@ -100,6 +111,30 @@ def _check_order(order: ReleaseOrder) -> None:
         raise OUT_OF_RANGE.error(name="canary_percent", text=order.canary_percent, span="whole number from 0 to 50")
 
 
+def _plan(cluster: Clients, order: ReleaseOrder) -> ChangePlan:
+    if order.action == "deploy":
+        for path in order.paths or ():
+            find_target(cluster, order.source, path)
+    status = member_status(cluster)
+    return release_plan(status, order, listed(order.paths or ["the shared paths"]), serving_nodes(status))
+
+
+def release_plan(status: FarmStatus, order: ReleaseOrder, subject: str, nodes: Sequence[str]) -> ChangePlan:
+    """Return the plan to take `subject` on `nodes` to the release in `order`. It does not read the release."""
+    steps = [PlanStep("stage", "All nodes get the release and check it, while they serve the present one")]
+    if order.canary_percent:
+        text = f"The first node tries it on {order.canary_percent} % of the clients for {order.canary_seconds} s"
+        steps.append(PlanStep("canary", text))
+    for node in nodes:
+        steps.append(PlanStep("switch", f"{node} lets its requests end, switches, and must pass its checks", node))
+    steps.append(PlanStep("publish", "The release becomes the next version. After a failure, all nodes go back"))
+    risks = [Risk(code, text, Needs.NOTHING) for code, text in _ACCEPTED.items() if code in (order.accept or ())]
+    risks += away_risks(status, nodes, "A node gets no clients until it has fetched the release")
+    risks += last_node_risks(nodes, force=order.force)
+    version = f" to version {order.version}" if order.version else ""
+    return ChangePlan(f"{_VERBS[order.action]} {subject}{version}", tuple(steps), tuple(risks))
+
+
 def _clean_up(deployment: Run[ReleaseOrder, NoState]) -> Steps[None]:
     """Delete the unpacked archive of a deployment that has not ended well. The nodes go back by themselves."""
     if deployment.order.is_unpacked:
@@ -114,6 +149,7 @@ KIND = OperationKind(
     what=lambda order: _NOUNS[order.action] + (f" of {listed(order.paths)}" if order.paths else ""),
     command="deploy",
     check=_check_order,
+    plan=_plan,
     undo=_clean_up,
     goes_on=False,
 )

@@ -14,6 +14,7 @@ from farmd.findings.catalogue.api import NO_SUCH_PATH
 from farmd.findings.catalogue.rolling import ROLL_PEER_TOO_OLD
 from farmd.findings.catalogue.runner import OPERATION_DIED, OPERATION_ENDED
 from farmd.model.operations import IN_LINE, OperationPhase, OperationProgress, OperationRecord
+from farmd.model.plans import ChangePlan
 from farmd.operations import clock
 from farmd.operations.book import error_about
 from farmd.operations.clients import Clients
@@ -37,6 +38,11 @@ def begin(cluster: Clients, kind: str, order: object) -> str:
             raise
         raise ROLL_PEER_TOO_OLD.error(nodes=[cluster.node], what="command that goes node by node") from error
     return str(answer.data["record"]["ident"])
+
+
+def plan(cluster: Clients, kind: str, order: object) -> ChangePlan:
+    """Return the plan of the operation that `begin` would begin, or raise its refusal."""
+    return cluster.patient(_BEGIN_S).plan_of(lambda client: client.begin_operation(kind, to_json(order)))
 
 
 def start(cluster: Clients, kind: str, order: object, discard: Callable[[], object] = lambda: None) -> Steps[None]:

@@ -3,13 +3,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any
 
-from farmd.base.errors import FarmError, PeerError, Refused, TimedOut
-from farmd.client import Answer, Client
+from farmd.base.errors import FarmError, NotFound, PeerError, Refused, TimedOut
+from farmd.base.phrases import listed
+from farmd.client import Client
 from farmd.findings.catalogue.member_commands import LAST_NODE, WOULD_LOSE_QUORUM
 from farmd.findings.catalogue.operations import (
     KEYS_WOULD_MISS_NODES,
@@ -24,37 +25,33 @@ from farmd.findings.catalogue.operations import (
 from farmd.findings.finding import reworded
 from farmd.model.answers import MemberData
 from farmd.model.cluster.nodes import SILENT, MemberState, Role
-from farmd.model.operations import RemovalOrder
+from farmd.model.operations import RekeyOrder, RemovalOrder
+from farmd.model.plans import ChangePlan, PlanStep, Risk
 from farmd.operations.change import commit, not_in_force, patient_client, wait_for_voters, wait_in_force
 from farmd.operations.clients import Clients
 from farmd.operations.drain import moves_modules
+from farmd.operations.planning import is_busy, member_status
 from farmd.operations.progress import UNREACHED, Progress, Steps, done, wait_until
 from farmd.operations.runner import NoState, OperationKind
-from farmd.operations.undrain import give_up_lost
+from farmd.operations.undrain import give_up_lost, risks_of_giving_up
 
 _LEAVE_S = 60
 _EVERYWHERE_S = 60.0
 _ANSWER_S = 15.0
 """A farmd that starts again answers within this time."""
 _STEPS = ("add", "use", "drop")
+_NEW_KEYS = PlanStep("rekey", "The cluster gets new keys, in three steps. Clients are served meanwhile")
 
 
-def remove_member(cluster: Clients, node: str, *, force: bool = False, alone: bool = False) -> Steps[None]:
-    """Drain `node`, take it out of the configuration, and replace the keys that it knows.
-
-    `force`: even if other nodes are away, and do not get the keys. `alone`: even without quorum.
-    """
+def remove_member(cluster: Clients, order: RemovalOrder) -> Steps[None]:
+    """Drain the node of `order`, take it out of the configuration, and replace the keys that it knows."""
+    node, alone = order.node, order.alone
     configuration = patient_client(cluster).configuration().data  # farmd may be restarting for an earlier call.
-    is_out = node in configuration["former"]
-    if is_out:
+    if node in configuration["former"]:
         with _advise_rerun(node):
             yield from wait_in_force(cluster, configuration["revision"]["number"])
-    member, others = _member_and_others(cluster, "" if is_out else node)
-    if member["self"] and not is_out:
-        raise REMOVE_ELSEWHERE.error(node=node)
-    _refuse_if_nodes_away(others, force)
-    if not is_out:
-        cluster.client().compare_configuration(remove=node)  # If a module needs the node, fail before the drain.
+    member, others = _check_removal(cluster, order)
+    if member is not None:
         if member["state"] not in SILENT:
             yield from _drain_and_leave(cluster, member, leaves=len(others) > 1)
         elif alone:
@@ -72,45 +69,117 @@ def remove_member(cluster: Clients, node: str, *, force: bool = False, alone: bo
     )
 
 
-KIND = OperationKind(
+def _check_removal(cluster: Clients, order: RemovalOrder) -> tuple[MemberData | None, Sequence[MemberData]]:
+    """Return the member to remove, or None if only its keys are left, and the other members. Raises FarmError."""
+    node = order.node
+    if node in patient_client(cluster).configuration().data["former"]:
+        others = [other for other in _member_and_others(cluster, "")[1] if other["name"] != node]
+        _refuse_if_nodes_away(others, order.force)
+        return None, others
+    member, others_of_member = _member_and_others(cluster, node)
+    if member["self"]:
+        raise REMOVE_ELSEWHERE.error(node=node)
+    _refuse_if_nodes_away(others_of_member, order.force)
+    cluster.client().compare_configuration(remove=node)  # A module may need the node.
+    return member, others_of_member
+
+
+def _plan_removal(cluster: Clients, order: RemovalOrder) -> ChangePlan:
+    node, (member, others) = order.node, _check_removal(cluster, order)
+    steps, risks = [], [Risk("node-removed", f"{node} can come back only as a new node")]
+    if member is not None:
+        if member["state"] not in SILENT and member["role"] != Role.WITNESS:
+            if not is_busy(member_status(cluster)):
+                _drain(cluster, node, Clients.plan_of)
+            steps.append(PlanStep("drain", f"{node} gets no new clients. Its connections get {_LEAVE_S} s", node))
+        steps.append(PlanStep("remove", f"{node} is taken out of farm.toml", node))
+    risks += _risks_of_new_keys(cluster, others, alone=order.alone)
+    return ChangePlan(f"Remove {node}", (*steps, _NEW_KEYS), tuple(risks))
+
+
+def replace_member(cluster: Clients, order: RemovalOrder) -> Steps[None]:
+    """Give the cluster new keys, which the lost node of `order` lacks. Whoever has asked then gets the invitation.
+
+    Its token is no part of the operation, whose log is kept.
+    """
+    others = _check_replacement(cluster, order)
+    if order.alone and _lacks_lease(cluster):  # A new server can join only a cluster that serves.
+        yield from give_up_lost(cluster)
+    yield from _rekey(cluster, others, alone=order.alone)
+    yield Progress("done", f"{order.node} is locked out, and its replacement can be invited", outcome="done")
+
+
+def _check_replacement(cluster: Clients, order: RemovalOrder) -> Sequence[MemberData]:
+    """Return the members that stay besides this node. Raises FarmError, as if the node of `order` is not lost."""
+    member, others = _member_and_others(cluster, order.node)
+    if member["state"] not in SILENT:
+        raise NODE_NOT_LOST.error(node=order.node, state=member["state"])
+    if _node_answers(cluster, order.node):
+        raise NODE_STILL_ANSWERS.error(node=order.node)
+    _refuse_if_nodes_away(others, order.force)
+    return others
+
+
+def _plan_replacement(cluster: Clients, order: RemovalOrder) -> ChangePlan:
+    others = _check_replacement(cluster, order)
+    locked_out = Risk("node-replaced", f"If {order.node} starts again, it stays out of the cluster")
+    risks = locked_out, *_risks_of_new_keys(cluster, others, alone=order.alone)
+    return ChangePlan(f"Replace {order.node}", (_NEW_KEYS,), risks)
+
+
+def rekey_cluster(cluster: Clients, order: RekeyOrder) -> Steps[None]:
+    """Give the cluster new keys."""
+    yield from _rekey(cluster, _check_rekeying(cluster, order), alone=order.alone)
+    yield done("all nodes use the new keys")
+
+
+def _check_rekeying(cluster: Clients, order: RekeyOrder) -> Sequence[MemberData]:
+    """Return the other members. Raises Refused if one would miss the keys."""
+    _, others = _member_and_others(cluster, "")
+    _refuse_if_nodes_away(others, order.force)
+    _check_web(cluster, _present_names(others))
+    return others
+
+
+def _plan_rekeying(cluster: Clients, order: RekeyOrder) -> ChangePlan:
+    others = _check_rekeying(cluster, order)
+    risks = tuple(_risks_of_new_keys(cluster, others, alone=order.alone))
+    return ChangePlan("Give the cluster new keys", (_NEW_KEYS,), risks)
+
+
+def _risks_of_new_keys(cluster: Clients, others: Sequence[MemberData], *, alone: bool) -> Iterator[Risk]:
+    yield Risk("keys-replaced", "Browsers and CI jobs need the new ca.pem, and the cluster needs a new backup")
+    if away := [member["name"] for member in others if member["state"] in SILENT]:
+        yield Risk("keys-missed", f"{listed(away)} will not get the new keys, and must join again")
+    if alone:
+        yield from risks_of_giving_up(cluster)
+
+
+# They have no state: the configuration shows how far they are.
+REMOVE = OperationKind(
     RemovalOrder,
-    NoState,  # The configuration shows how far a removal is.
-    lambda run: remove_member(run.cluster, run.order.node, force=run.order.force, alone=run.order.alone),
+    NoState,
+    lambda run: remove_member(run.cluster, run.order),
     what=lambda order: f"removal of {order.node}",
     command="node remove",
+    plan=_plan_removal,
 )
-
-
-def replace_member(
-    cluster: Clients, node: str, *, force: bool = False, alone: bool = False
-) -> Steps[Answer[dict[str, Any]]]:
-    """Give the cluster new keys, which the lost `node` lacks, and return the invitation for its replacement.
-
-    Raises Refused if `node` is not lost. `force`: even if other nodes are away, and do not get the keys. `alone`: even
-    without quorum.
-    """
-    member, others = _member_and_others(cluster, node)
-    if member["state"] not in SILENT:
-        raise NODE_NOT_LOST.error(node=node, state=member["state"])
-    if _node_answers(cluster, node):
-        raise NODE_STILL_ANSWERS.error(node=node)
-    _refuse_if_nodes_away(others, force)
-    if alone and _lacks_lease(cluster):  # A new server can join only a cluster that serves.
-        yield from give_up_lost(cluster)
-    yield from _rekey(cluster, others, alone=alone)
-    return cluster.client().invite(node, alone=alone)
-
-
-def rekey_cluster(cluster: Clients, *, force: bool = False, alone: bool = False) -> Steps[None]:
-    """Give the cluster new keys. Refuses while a node is away, unless `force` is set.
-
-    With `alone`, the keys change even without quorum.
-    """
-    _, others = _member_and_others(cluster, "")
-    _refuse_if_nodes_away(others, force)
-    _check_web(cluster, _present_names(others))
-    yield from _rekey(cluster, others, alone=alone)
-    yield done("all nodes use the new keys")
+REPLACE = OperationKind(
+    RemovalOrder,
+    NoState,
+    lambda run: replace_member(run.cluster, run.order),
+    what=lambda order: f"replacement of {order.node}",
+    command="node replace",
+    plan=_plan_replacement,
+)
+REKEY = OperationKind(
+    RekeyOrder,
+    NoState,
+    lambda run: rekey_cluster(run.cluster, run.order),
+    what=lambda _: "change of the keys",
+    command="cluster rekey",
+    plan=_plan_rekeying,
+)
 
 
 def warn_of_missing_vote(cluster: Clients) -> Steps[None]:
@@ -215,18 +284,7 @@ def _drain_and_leave(cluster: Clients, member: MemberData, *, leaves: bool) -> S
     node = member["name"]
     node_client = cluster.on(node).client()
     if member["role"] != Role.WITNESS:
-        try:
-            node_client.drain(
-                node, force=False, reason="it is removed"
-            )  # That node knows which of its modules can move.
-        except UNREACHED:
-            cluster.client().drain(node, force=False, reason="it is removed")
-        except Refused as error:
-            if not (LAST_NODE.matches(error) or WOULD_LOSE_QUORUM.matches(error)):
-                raise
-            # farmd's remedy offers --force, but the --force of `remove` means something else.
-            step = "First start or undrain another node, and fix what `farmctl status` shows"
-            raise reworded(error, next_step=step) from error
+        _drain(cluster, node, lambda asked, request: request(asked.client()))
         yield Progress("drain", f"{node} gets no new clients; its connections have {_LEAVE_S} s to end", node)
         _wait_state(cluster, node, (MemberState.DRAINED, *SILENT), _LEAVE_S)
     if leaves:
@@ -238,6 +296,24 @@ def _drain_and_leave(cluster: Clients, member: MemberData, *, leaves: bool) -> S
             if not _moves_modules(node_client):
                 raise NODE_DOES_NOT_LEAVE.error(node=node)
             yield Progress("drain", f"a worker on {node} is still finishing its job", node)
+
+
+def _drain(cluster: Clients, node: str, send: Callable[[Clients, Callable[[Client], object]], object]) -> None:
+    """`send` the request to drain `node` to that node, which knows which of its modules can move; else to this one."""
+
+    def request(client: Client) -> object:
+        return client.drain(node, force=False, reason="it is removed")
+
+    try:
+        send(cluster.on(node), request)
+    except (*UNREACHED, NotFound):  # A node of release 7227c079 has no route for plans.
+        send(cluster, request)
+    except Refused as error:
+        if not (LAST_NODE.matches(error) or WOULD_LOSE_QUORUM.matches(error)):
+            raise
+        # farmd's remedy offers --force, but the --force of `remove` means something else.
+        step = "First start or undrain another node, and fix what `farmctl status` shows"
+        raise reworded(error, next_step=step) from error
 
 
 def _moves_modules(node_client: Client) -> bool:

@@ -11,15 +11,19 @@ from math import inf
 from farmd.base.errors import NotFound
 from farmd.base.phrases import listed, state_word
 from farmd.base.terminal import printable
-from farmd.findings.catalogue.api import WITHIN_OUT_OF_RANGE
+from farmd.findings.catalogue.api import NO_SUCH_PATH, WITHIN_OUT_OF_RANGE
+from farmd.findings.catalogue.module_commands import NO_SUCH_MODULE
 from farmd.findings.catalogue.operations import MODULE_DID_NOT_START, MODULE_TIMED_OUT, STOPPED_MODULE_NOT_RESTARTED
 from farmd.findings.catalogue.rolling import RESTART_MISSED, ROLL_SCRIPT_FAILED
 from farmd.findings.finding import reworded
-from farmd.model.answers import ModuleData
+from farmd.model.answers import FarmStatus, ModuleData
+from farmd.model.plans import ChangePlan, Needs, PlanStep, Risk
 from farmd.model.rolling import ModuleRollOrder
 from farmd.model.runtime.callers import AccessRole
+from farmd.operations.clients import Clients
 from farmd.operations.module_condition import condition, jobs_module_of, start_failure
-from farmd.operations.progress import Polls, Progress, Steps, done, wait
+from farmd.operations.planning import away_risks, is_busy, last_node_risks, member_status, serving_nodes
+from farmd.operations.progress import UNREACHED, Polls, Progress, Steps, done, wait
 from farmd.operations.roll_leases import NodeGone
 from farmd.operations.rolling import Roll, RollPace
 from farmd.operations.runner import OperationKind, Run
@@ -123,6 +127,62 @@ def _check_order(order: ModuleRollOrder) -> None:
         raise WITHIN_OUT_OF_RANGE.error(within_s=order.within_seconds)
 
 
+def _plan_restart(cluster: Clients, order: ModuleRollOrder) -> ChangePlan:
+    status, module = member_status(cluster), order.module
+    by_node = _survey(cluster, status, module)
+    nodes = [node for node, data in by_node.items() if data is None or data["wanted"]]
+    if not any(data and data["wanted"] for data in by_node.values()) and not is_busy(status):
+        raise STOPPED_MODULE_NOT_RESTARTED.error(module=module)
+    steps = [PlanStep("restart", f"{node} lets its requests end, and restarts {module}", node) for node in nodes]
+    risks = list(away_risks(status, nodes, "The restart fails after the other nodes"))
+    if any(data and data["mode"] != "farm" for data in by_node.values()):
+        risks.append(Risk("interrupted", f"{module} runs on one node, so it is down meanwhile", Needs.NOTHING))
+    else:
+        risks += last_node_risks(nodes, force=order.force)
+    return ChangePlan(f"Restart {module} node by node", tuple(steps), tuple(risks))
+
+
+def _plan_roll(cluster: Clients, order: ModuleRollOrder) -> ChangePlan:
+    status, module, script = member_status(cluster), order.module, printable(order.script)
+    by_node = _survey(cluster, status, module)
+    for node in filter(by_node.get, by_node):
+        _check_script(cluster.on(node), order)
+    text = f"lets its requests end, and runs {script}{f'. Then {module} restarts' if order.restarts else ''}"
+    steps = tuple(PlanStep("script", f"{node} {text}", node) for node in by_node)
+    risks = *away_risks(status, by_node, "The script does not run there"), *last_node_risks(by_node, force=order.force)
+    return ChangePlan(f"Run {script} of {module} node by node", steps, risks, basis=f"restarts={order.restarts}")
+
+
+def _survey(cluster: Clients, status: FarmStatus, module: str) -> dict[str, ModuleData | None]:
+    """Return the status of `module` by node; None for a node that may have it, and is silent. Raises NotFound."""
+    others = cluster.client().other_statuses(status)
+    statuses = others | {member["name"]: status for member in status["members"] if member["self"]}
+    by_node: dict[str, ModuleData | None] = {}
+    known: set[str] = set()
+    for node in sorted(status.get("pairs", {}).get(module) or serving_nodes(status)):
+        if isinstance(own := statuses.get(node, ""), str):
+            by_node[node] = None
+            continue
+        modules = {data["name"]: data for data in own.get("modules", ())}
+        known.update(modules)
+        if module in modules:
+            by_node[node] = modules[module]
+    if module not in known and module not in status.get("pairs", ()):
+        raise NO_SUCH_MODULE.error(module=printable(module), known=", ".join(sorted(known)) or "none")
+    return by_node
+
+
+def _check_script(node: Clients, order: ModuleRollOrder) -> None:
+    """Raise FarmError if `node` could not run the script of `order`. The run asks again, once it has the leases."""
+    try:
+        node.client().steer_roll("plan", "check-script", module=order.module, script=order.script)
+    except UNREACHED:
+        return
+    except NotFound as error:
+        if not NO_SUCH_PATH.matches(error):  # That is from release 7227c079.
+            raise
+
+
 RESTART = OperationKind(
     ModuleRollOrder,
     RollState,
@@ -130,6 +190,7 @@ RESTART = OperationKind(
     what=lambda order: f"restart of {order.module}",
     command="module restart",
     check=_check_order,
+    plan=_plan_restart,
     node_fields=("finished",),
     role=AccessRole.CONTROL,
 )
@@ -140,6 +201,7 @@ ROLL = OperationKind(
     what=lambda order: f"run of {order.module}'s {order.script}",
     command="module roll",
     check=_check_order,
+    plan=_plan_roll,
     node_fields=("finished", "node"),
 )
 

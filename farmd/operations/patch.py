@@ -7,7 +7,7 @@ In a node's step, a rolling operation moves its clients, and a drain moves its d
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
@@ -27,9 +27,12 @@ from farmd.findings.finding import Finding, reworded
 from farmd.install.system_update import REPORT_SCRIPT, UPDATE_SCRIPT, parse_report
 from farmd.model.answers import FarmStatus, MemberData
 from farmd.model.cluster.nodes import MemberState, Role
-from farmd.model.patching import DRAIN_OWNER, PatchOrder, PatchState
+from farmd.model.patching import DRAIN_OWNER, PatchData, PatchOrder, PatchState
+from farmd.model.plans import ChangePlan, PlanStep
 from farmd.model.rolling import START_S
+from farmd.operations.clients import Clients
 from farmd.operations.drain import AWAY, drain_node
+from farmd.operations.planning import away_risks, is_busy, member_status
 from farmd.operations.progress import (
     UNREACHED,
     Polls,
@@ -69,7 +72,7 @@ class _Patch:
         if state.finished:
             yield Progress("resumed", f"the patch goes on after {listed(state.finished)}")
         try:
-            while node := state.node or self._next_node():
+            while node := state.node or _next_node(*self._statuses(), state.finished):
                 try:
                     yield from self._patch_node(node)
                 except (FarmError, NodeGone) as error:
@@ -102,35 +105,13 @@ class _Patch:
                 if self._end_drain(node) and was_drained:
                     yield Progress("undrain", f"{node}: gets its clients again as soon as its checks pass", node)
 
-    def _next_node(self) -> str:
-        """Return the next node to patch, or "" if none is left.
-
-        Drained nodes come first, and absent ones last. A primary follows its standby, so that its database moves once.
-        """
-        status, others = self._statuses()
-        members = {member["name"]: member for member in status["members"]}
-
-        def importance(node: str) -> tuple[int, ...]:
-            """Return the sort key that puts `node` later the harder it is to spare."""
-            own = status if node == self._me else others.get(node, "")
-            modules = () if isinstance(own, str) else own.get("modules", ())
-            owned = sum(module["mode"] != "farm" and module["serving"] for module in modules)
-            return members[node]["state"] in AWAY, members[node]["state"] not in _DRAINED, owned, node == self._me
-
-        return min((node for node in members if node not in self._state.finished), key=importance, default="")
-
     def _refuse_unfit(self) -> None:
         """Raise Refused if a node that is present and not patched yet is too old, or cannot reboot as ordered."""
         former_drains = dict(self._run.record.inherited.get("former_drains", {}) if not self._state.finished else {})
         for node, member in self._run.members().items():
             if node in self._state.finished or member["state"] in AWAY:
                 continue
-            try:
-                last_patch = self._retry(self._client(node).patch).data
-            except NotFound:
-                raise ROLL_PEER_TOO_OLD.error(nodes=[node], what="patch") from None
-            if self._order.reboot and not last_patch["can_reboot"]:
-                raise patching.CANNOT_REBOOT.error(node=node)
+            last_patch = self._retry(partial(_last_patch_if_fit, self._client(node), node, self._order))
             former_drains |= take_over_former_patch(self._client(node), node, last_patch)
         self._state.former_drains |= former_drains
 
@@ -383,6 +364,69 @@ def _refusal(node: str, reason: Finding) -> FarmError:
     return reworded(patching.PATCH_UNHEALTHY.error(node=node, cause=reason.text), next_step=reason.remedy)
 
 
+def _next_node(status: FarmStatus, others: dict[str, FarmStatus | str], finished: Collection[str]) -> str:
+    """Return the next node to patch, or "" if none is left.
+
+    Drained nodes come first, and absent ones last. A primary follows its standby, so that its database moves once.
+    """
+    members = {member["name"]: member for member in status["members"]}
+
+    def importance(node: str) -> tuple[int, ...]:
+        """Return the sort key that puts `node` later the harder it is to spare."""
+        member = members[node]
+        own = status if member["self"] else others.get(node, "")
+        modules = () if isinstance(own, str) else own.get("modules", ())
+        owned = sum(module["mode"] != "farm" and module["serving"] for module in modules)
+        return member["state"] in AWAY, member["state"] not in _DRAINED, owned, member["self"]
+
+    return min((node for node in members if node not in finished), key=importance, default="")
+
+
+def _last_patch_if_fit(client: Client, node: str, order: PatchOrder) -> PatchData:
+    """Fetch the last patch of `node`. Raises Refused if the node is too old, or cannot reboot as `order` says."""
+    try:
+        last_patch = client.patch().data
+    except NotFound:
+        raise ROLL_PEER_TOO_OLD.error(nodes=[node], what="patch") from None
+    if order.reboot and not last_patch["can_reboot"]:
+        raise patching.CANNOT_REBOOT.error(node=node)
+    return last_patch
+
+
+def _plan(cluster: Clients, order: PatchOrder) -> ChangePlan:
+    """Return the plan of `order`. It leaves the command's text out, which may have a password."""
+    status = member_status(cluster)
+    members = sorted(status["members"], key=lambda member: member["name"])
+    for member in members:
+        if member["state"] not in AWAY:
+            with suppress(*UNREACHED):  # The run asks again, and waits for the answer.
+                _last_patch_if_fit(cluster.on(member["name"]).client(), member["name"], order)
+    if not is_busy(status):
+        _refuse_unless_first_is_spared(cluster, order)
+    steps = []
+    for member in members:
+        node, is_serving = member["name"], member["role"] == Role.NODE
+        steps += [PlanStep("drain", f"{node} hands its clients and databases over", node)] * is_serving
+        steps += [PlanStep("update", f"{node} updates its packages", node)] * order.update
+        steps += [PlanStep("command", f"{node} runs the command as root", node)] * bool(order.command)
+        steps += [PlanStep("reboot", f"{node} reboots", node)] * order.reboot
+        steps += [PlanStep("undrain", f"{node} gets its clients back once it is healthy", node)] * is_serving
+    risks = away_risks(status, [member["name"] for member in members], "The patch stops after the other nodes")
+    return ChangePlan("Patch one node after the other", tuple(steps), tuple(risks))
+
+
+def _refuse_unless_first_is_spared(cluster: Clients, order: PatchOrder) -> None:
+    """Raise Refused if the patch could not begin. Each later node may depend on what it does to the earlier ones."""
+    for _ in Polls(_SETTLE_S, _POLL_S):
+        status = member_status(cluster)
+        others = cluster.client().other_statuses(status)
+        node = _next_node(status, others, ())
+        if (reason := why_needed(status, others, node, goes_down=order.reboot)) is None:
+            return
+        refusal = _refusal(node, reason)
+    raise refusal
+
+
 def _check_order(order: PatchOrder) -> None:
     """Raise BadRequest if `order` asks for nothing, or has a time below zero."""
     if not (order.command.strip() or order.update or order.reboot):
@@ -398,6 +442,7 @@ KIND = OperationKind(
     what=lambda _: "patch",
     command="patch",
     check=_check_order,
+    plan=_plan,
     undo=lambda run: _Patch(run).undo(),
     is_gentle=True,
     node_fields=("finished", "drained", "node", "need_reboot", "former_drains"),

@@ -53,21 +53,23 @@ class OperationKind(Generic[OrderT, StateT]):
     what: Callable[[OrderT], str]
     command: str
     """The farmctl command that takes `--attach`, `--resume` and `--abort`. The subject follows it."""
-    check: Callable[[OrderT], None] = lambda _: None
-    """Raises FarmError for a bad order. It runs in farmd, before the operation begins."""
-    plan: Callable[[Clients, OrderT], ChangePlan] = lambda _, __: ChangePlan("Begin the operation", ())
+    plan: Callable[[Clients, OrderT], ChangePlan]
     """Makes all checks that need the cluster, and only reads. It runs after `check`, in a thread of farmd.
 
     farmd's sandbox hides /home, /root, /tmp and other users' files, so what lies there is for the first steps to check.
     It runs again when the operation has waited in line, so its steps should not depend on what another one does.
     The clients have an administrator's rights, and whoever has the kind's `role` sees the plan.
     """
+    check: Callable[[OrderT], None] = lambda _: None
+    """Raises FarmError for a bad order. It runs in farmd, before the operation begins."""
     undo: Callable[[Run[OrderT, StateT]], Steps[None]] | None = None
     """Cleans up after an abort, perhaps on another node than the steps ran on."""
     goes_on: bool = True
     """After its process was cut off, as by a reboot, the steps go on. Otherwise the operation is undone."""
     is_gentle: bool = False
     """Ctrl-C takes effect only in `Run.stop_if_cancelled`. An abort always interrupts at once."""
+    owns_modules: bool = False
+    """Its steps add and remove modules of its own, also on the way back. That needs no yes."""
     node_fields: tuple[str, ...] = ()
     """The fields of the state that name nodes: a text, a list, or the keys of a dict."""
     role: AccessRole = AccessRole.ADMIN

@@ -17,9 +17,12 @@ from farmd.base.errors import FarmError, NotFound
 from farmd.base.phrases import listed
 from farmd.findings.catalogue.secrets import SECRET_CHANGE_UNDONE
 from farmd.model.answers import ModuleData
+from farmd.model.plans import ChangePlan, PlanStep
 from farmd.model.rolling import CHECK_S, DRAIN_S, START_S
 from farmd.operations import clock
+from farmd.operations.clients import Clients
 from farmd.operations.module_roll import restart_on
+from farmd.operations.planning import away_risks, last_node_risks, member_status, serving_nodes
 from farmd.operations.progress import Progress, Steps, done, uninterrupted
 from farmd.operations.roll_leases import NodeGone
 from farmd.operations.rolling import Roll, RollPace
@@ -65,6 +68,19 @@ def change_secrets(run: Run[SecretOrder, NoState]) -> Steps[None]:
                 raise SECRET_CHANGE_UNDONE.error(application=application, cause=cause) from error
             raise
     yield done(f"{application} has {summary} on {listed(finished)}")
+
+
+def _plan(cluster: Clients, order: SecretOrder) -> ChangePlan:
+    application = order.application
+    what, store = f"Change the secrets of {application}", PlanStep("store", "All nodes keep the new values")
+    if not cluster.patient(START_S).client().secrets(application).data["is_deployed"]:
+        return ChangePlan(what, (store,))
+    status = member_status(cluster)
+    nodes = serving_nodes(status)
+    text = f"lets its requests end, and restarts {application} with the new values. After a failure, all go back"
+    steps = [PlanStep("restart", f"{node} {text}", node) for node in nodes]
+    away = away_risks(status, nodes, "A node gets no clients until it has fetched the new values")
+    return ChangePlan(what, (*steps, store), (*away, *last_node_risks(nodes, force=order.force)))
 
 
 def _summary(changes: Mapping[str, str | None]) -> str:
@@ -164,5 +180,6 @@ KIND = OperationKind(
     steps=change_secrets,
     what=lambda order: f"change of {order.application}'s secrets",
     command="module secret",
+    plan=_plan,
     goes_on=False,
 )

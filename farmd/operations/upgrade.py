@@ -32,7 +32,9 @@ from farmd.install import package
 from farmd.install.layout import Kind
 from farmd.model.cluster.nodes import SILENT
 from farmd.model.operations import UpgradeOrder
+from farmd.model.plans import ChangePlan, Needs, PlanStep, Risk
 from farmd.operations.clients import Clients
+from farmd.operations.planning import away_risks, is_busy, member_status
 from farmd.operations.progress import UNREACHED, Polls, Progress, Steps, done, ignoring_errors, retry, wait
 from farmd.operations.runner import OperationKind, Run
 
@@ -65,8 +67,7 @@ def upgrade_all(run: Run[UpgradeOrder, UpgradeState]) -> Steps[None]:
 
     if run.record.cut_offs:  # This node may have just booted.
         yield from wait(lambda: not _why_unfit(cluster), _RENEWAL_S, what="a healthy cluster", every_s=_POLL_S)
-    if not run.order.force and (cause := _why_unfit(cluster)):
-        raise UPGRADE_UNHEALTHY.error(cause=cause)
+    _refuse_if_unfit(cluster, run.order)
     members = sorted(run.members().values(), key=lambda member: member["self"])  # This server is the last one.
     away = [member["name"] for member in members if member["state"] in SILENT]
     clients = {
@@ -87,7 +88,37 @@ def upgrade_all(run: Run[UpgradeOrder, UpgradeState]) -> Steps[None]:
     yield done(f"all nodes {f'but {listed(away)} ' if away else ''}run the new version")
 
 
-KIND = OperationKind(UpgradeOrder, UpgradeState, upgrade_all, what=lambda _: "upgrade", command="upgrade")
+def check_packages(cluster: Clients, files: Sequence[Path]) -> None:
+    """Make the first step's checks of the package `files`, for a dry run. farmd's sandbox may hide them from a plan."""
+    offered = _read_packages(files)
+    for member in member_status(cluster)["members"]:
+        if member["state"] not in SILENT:
+            _fitting_package(offered, member["name"], _state_of(cluster.on(member["name"]).client()))
+
+
+def _plan(cluster: Clients, order: UpgradeOrder) -> ChangePlan:
+    status = member_status(cluster)
+    if not is_busy(status):
+        _refuse_if_unfit(cluster, order)
+    nodes = sorted(member["name"] for member in status["members"])
+    steps = [PlanStep("check", "Check that there is a package for each node")]
+    for node in nodes:
+        steps.append(PlanStep("install", f"{node} installs it, and goes back if it has a new problem", node))
+    risks = list(away_risks(status, nodes, "A node that is away keeps its version"))
+    if mirrors := sorted(status.get("pairs", ())):
+        steps.append(PlanStep("switchover", f"farmd switches {listed(mirrors)} over, to renew the mirror"))
+        risks.append(Risk("connections-cut", f"The switchover ends connections to {listed(mirrors)}", Needs.NOTHING))
+    if order.force:
+        risks.append(Risk("forced", "farmd does not check whether the cluster is healthy", Needs.NOTHING))
+    return ChangePlan("Upgrade farmd on one node after the other", tuple(steps), tuple(risks))
+
+
+KIND = OperationKind(UpgradeOrder, UpgradeState, upgrade_all, what=lambda _: "upgrade", command="upgrade", plan=_plan)
+
+
+def _refuse_if_unfit(cluster: Clients, order: UpgradeOrder) -> None:
+    if not order.force and (cause := _why_unfit(cluster)):
+        raise UPGRADE_UNHEALTHY.error(cause=cause)
 
 
 def _why_unfit(cluster: Clients) -> str:

@@ -263,8 +263,9 @@ def farmctl_is_killed(farm, build):
             farm.wait("node2 has switched", (home(farm, "node2") / "www/shop/broken").exists)
             process.kill()
         assert "deployment of" in must(farm, "node3", "status", "--check")
-        assert failure(farm, "module", "restart", "web", "--node", "all")["finding"] == "roll-busy"
-        assert failure(farm, *deploy(farm, build))["finding"] == "roll-busy"
+        must(farm, "node1", "module", "restart", "web", "--node", "all", "--no-wait")
+        assert "operation-waits" in codes(farm, "node3")
+        must(farm, "node3", "module", "restart", "web", "--abort")
         assert failure(farm, "deploy", "--attach")["finding"] == "roll-check-failed"
         assert "roll-under-way" not in codes(farm, "node2")
 

@@ -115,7 +115,7 @@ SUBJECTS = {
     "farmd/operations": (
         f"{_SHARED_PATHS} {_JOINING} lab/apply lab/drained lab/keepalived lab/module* lab/undo servers/adding "
         "servers/console servers/growth servers/keepalived servers/previous servers/recover sim/operations/* "
-        "servers/libvirt"
+        "servers/libvirt lab/operation_line"
     ),
     "farmd/console": _CONSOLE,
     "farmd/web": f"{_CONSOLE} servers/joining servers/application_access",

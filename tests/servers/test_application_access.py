@@ -198,7 +198,7 @@ def test_a_node_that_was_off_serves_nobody_with_the_old_secret_and_new_keys_chan
         cluster.lab.power("node3", Power.ON)
         cluster.farm.wait("node3 serves", lambda: json.loads(cluster.get())["node"] == "node3", seconds=240)
         cluster.wait_healthy()
-        type_in(cluster.lab, "node2", "farmctl cluster rekey")
+        type_in(cluster.lab, "node2", "farmctl cluster rekey --yes")
         cluster.copy_authority()
 
     assert (greetings, cluster.greetings()) == ({"good day"}, ["good day"] * 4)

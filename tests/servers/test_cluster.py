@@ -177,7 +177,7 @@ def test_a_ready_does_not_cut_the_drain_of_a_reboot_short(lab: Lab) -> None:
 def test_a_lost_server_is_replaced_and_stays_out(lab: Lab) -> None:
     lab.power("node3", Power.CUT)
     Farm(lab).wait_serving(NODES[:2], seconds=60)
-    line = re.search(r"farmctl join \S+ \S+", ctl(lab, "node1", "node", "replace", "node3"))
+    line = re.search(r"farmctl join \S+ \S+", ctl(lab, "node1", "node", "replace", "node3", "--yes"))
     assert line is not None
     lab.power("node3", Power.ON)  # With its old files it must not get in again.
     time.sleep(5)
@@ -209,7 +209,7 @@ def test_the_last_of_three_servers_serves_when_it_is_told_to(lab: Lab) -> None:
 def test_a_removal_reports_its_steps_and_the_server_is_refused(lab: Lab) -> None:
     api = Client(lab.server("node1").path("/run/farmd/api.sock"), timeout_s=30)
     with nobody_notices(lab, but="node3"):
-        api._call("POST", "/v1/members/node3/remove", "Operation", {})
+        api._call("POST", "/v1/members/node3/remove", "Operation", {"yes": True})
         removal = ended(lab, lambda: api._call("GET", "/v1/errands/removal", "Errand"))
         Farm(lab).wait_serving(NODES[:2], seconds=60)
     assert [one["values"]["keys"] for one in removal["steps"] if one["step"] == "rekey"] == ["add", "use", "drop"]

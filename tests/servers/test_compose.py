@@ -187,7 +187,7 @@ def test_twenty_failures_lose_no_order_and_leave_no_container_on_the_standby(lab
 def test_a_deployment_says_that_it_restarts_and_a_broken_one_is_undone(lab):
     before = orders(lab)
     stacks.write(lab, {"www/index.html": "2\n"})
-    text = ctl(lab, "node1", f"deploy {FOLDER}")
+    text = ctl(lab, "node1", f"deploy {FOLDER} --yes")
     assert ("it is down while it restarts" in text, "data are not rolled back" in text) == (True, True), text
     assert page(lab) == "2\n"
 
@@ -197,27 +197,27 @@ def test_a_deployment_says_that_it_restarts_and_a_broken_one_is_undone(lab):
     assert "web: other settings mounted files have changed" in plan
 
     stacks.write(lab, {"Dockerfile": FILES["Dockerfile"].replace('/www"]', '/nothing"]')})
-    status, text = farmctl(lab, "node1", f"deploy {FOLDER}")
+    status, text = farmctl(lab, "node1", f"deploy {FOLDER} --yes")
     stacks.write(lab, {"Dockerfile": FILES["Dockerfile"]})
 
     assert (status != 0, "/nothing" in text) == (True, True), text
     stacks.healthy(lab)
     assert (page(lab), orders(lab)) == ("2\n", before)
-    assert "nothing was changed" in ctl(lab, "node1", f"deploy {FOLDER}")
+    assert "nothing was changed" in ctl(lab, "node1", f"deploy {FOLDER} --yes")
 
 
 def test_new_volumes_and_bind_mounts_go_into_the_mirror(lab):
     mounts = "['./uploads:/uploads', './limit:/limit', '/www', 'cache:/etc/cache']"
     override = f"services: {{web: {{volumes: {mounts}, ports: ['8081:80']}}}}\nvolumes: {{cache: {{}}}}\n"
     stacks.write(lab, {"compose.override.yaml": override, "uploads/logo": "logo\n", "limit": "1\n"})
-    ctl(lab, "node1", f"deploy {FOLDER}")
+    ctl(lab, "node1", f"deploy {FOLDER} --yes")
     sh(
         lab,
         primary(lab),
         "docker exec farm-shop-web-1 sh -c 'for d in uploads www etc/cache; do echo $d >/$d/new; done'",
     )
     stacks.write(lab, {"limit": "2\n"})
-    ctl(lab, "node1", f"deploy {FOLDER}")
+    ctl(lab, "node1", f"deploy {FOLDER} --yes")
 
     stacks.healthy(lab)
     ctl(lab, "node1", "switchover shop")

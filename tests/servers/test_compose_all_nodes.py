@@ -171,7 +171,7 @@ def test_a_stack_on_port_80_stands_behind_the_proxy_by_host_name(lab):
 
 def test_a_new_node_gets_folder_and_images(lab, package):
     before = pages(lab)
-    ctl(lab, "node1", "node remove node3")
+    ctl(lab, "node1", "node remove node3 --yes")
     wipe(lab, "node3")
     sh(lab, "node3", "systemctl stop farm-compose@shop-web; docker system prune -af; rm -rf /srv/farm-compose")
     install(lab, "node3", package)

@@ -27,7 +27,7 @@ def test_it_is_protected_fails_over_is_updated_and_is_given_back(make_servers, p
         assert containers(lab, "node1") == []
 
         stacks.write(lab, {"www/index.html": "2\n"})
-        ctl(lab, "node1", f"deploy {FOLDER}")
+        ctl(lab, "node1", f"deploy {FOLDER} --yes")
         assert page(lab) == "2\n"
 
         lab.link_down("node2")

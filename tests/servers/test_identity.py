@@ -88,7 +88,7 @@ def test_the_address_is_applied_before_the_node_has_it(site):
 
 def test_a_clone_of_the_standby_is_told_what_it_is_and_becomes_a_new_node(site):
     """The third server stands in for a new machine, and gets a copy of the standby's disk."""
-    site.run("node1", "farmctl node remove node3")
+    site.run("node1", "farmctl node remove node3 --yes")
     disks = [site.lab.server(node).home / "disk.img" for node in ("node2", "node3")]
     site.lab.power("node3", Power.OFF)
     site.run("node2", "sync")

@@ -154,7 +154,7 @@ def test_what_no_other_node_can_take_over_stops_too(lab):
 
 
 def test_a_removed_node_forgets_the_secrets_and_stays_out_until_it_joins_again(lab):
-    ctl(lab, "node1", "node remove node3")
+    ctl(lab, "node1", "node remove node3 --yes")
 
     wait(lab, "it knows", lambda: "node-removed" in Farm(lab).problems("node3"))
     wait(lab, "its votes end", lambda: "farm-registers" not in running_units(lab, "node3"))
@@ -174,7 +174,7 @@ def test_a_removed_node_forgets_the_secrets_and_stays_out_until_it_joins_again(l
 def test_a_node_that_was_replaced_while_it_was_away_stops_when_it_learns_of_it(lab):
     sh(lab, "node3", "sync")
     lab.power("node3", Power.CUT)
-    wait(lab, "it is lost", lambda: farmctl(lab, "node1", "node replace node3")[0] == 0)
+    wait(lab, "it is lost", lambda: farmctl(lab, "node1", "node replace node3 --yes")[0] == 0)
     lab.power("node3", Power.ON)
     sh(lab, "node3", "systemctl start own")
 

@@ -55,7 +55,7 @@ def stays_dark(lab: Lab, node: str) -> None:
 
 
 def test_a_removed_server_serves_nobody_and_the_last_one_outlives_a_reboot(lab: Lab) -> None:
-    ctl(lab, "node1", "node", "remove", "node2")
+    ctl(lab, "node1", "node", "remove", "node2", "--yes")
     stays_dark(lab, "node2")
     lab.power("node2", Power.CUT)
     power_on(lab, "node2")
@@ -72,7 +72,7 @@ def test_a_lost_server_is_replaced_and_stays_dark(lab: Lab) -> None:
 
     lab.power("node2", Power.CUT)
     Farm(lab).wait("node1 serves alone", lambda: not Farm(lab).status("node1")["exclusive"], seconds=30)
-    line = line_of(ctl(lab, "node1", "node", "replace", "node2", "--alone"))
+    line = line_of(ctl(lab, "node1", "node", "replace", "node2", "--alone", "--yes"))
     power_on(lab, "node2")
     stays_dark(lab, "node2")
     wipe(lab, "node2")
@@ -83,7 +83,7 @@ def test_a_lost_server_is_replaced_and_stays_dark(lab: Lab) -> None:
 def test_a_lost_server_is_removed_and_the_last_one_outlives_a_reboot(lab: Lab) -> None:
     lab.power("node2", Power.CUT)
     Farm(lab).wait("node1 serves alone", lambda: not Farm(lab).status("node1")["exclusive"], seconds=30)
-    ctl(lab, "node1", "node", "remove", "node2", "--alone")
+    ctl(lab, "node1", "node", "remove", "node2", "--alone", "--yes")
     Farm(lab).wait_serving(["node1"], seconds=60)
     lab.power("node1", Power.CUT)
     power_on(lab, "node1")

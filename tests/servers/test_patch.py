@@ -200,7 +200,7 @@ def test_it_reboots_no_node_while_another_is_away(site):
 def test_it_is_resumed_without_the_node_at_which_it_has_stopped_after_that_was_removed(site):
     site.run("node1", "farmctl patch --healthy-within 30 -- 'echo ran >>/var/log/late' || true")
     assert "patch-stopped" in site.farm.problems("node1")
-    site.run("node1", "farmctl node remove node3 --force")
+    site.run("node1", "farmctl node remove node3 --yes --force")
 
     resumed = farmctl(site, "node2", "patch", "--resume")
 

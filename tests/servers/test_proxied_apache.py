@@ -96,7 +96,7 @@ def test_apache_takes_a_clients_address_from_the_present_nodes_alone(make_server
     assert all(lab.server(node).path(SETTINGS_FILE).exists() for node in addresses)
     wait_without_findings(*addresses)
 
-    must(lab, "node1", "farmctl node remove node3")
+    must(lab, "node1", "farmctl node remove node3 --yes")
     farm.wait("a former node is a stranger", lambda: not believes("node1", "node3"), seconds=120)
     assert believes("node1", "node2")
     must(lab, "node3", "dpkg --remove farmd")

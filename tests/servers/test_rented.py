@@ -138,7 +138,7 @@ def test_a_cluster_without_a_vip_says_how_a_server_of_another_subnet_gets_in(
             url = f"http://{host.addresses[0].ip}:{HEALTH_PORT}/health/module/nginx"
             Farm(lab).wait(f"{host.name} asks for clients", lambda url=url: bool(fetch(lab, "client1", url)))
 
-        say(lab, "node1", "farmctl node remove node2; farmctl status --wait 60")
+        say(lab, "node1", "farmctl node remove node2 --yes; farmctl status --wait 60")
         assert [one["name"] for one in status(lab)["members"]] == ["node1"]
 
 

@@ -12,8 +12,8 @@ from farmd.cli.cluster.init import invitation_text
 from farmd.cli.operation import AbortOption, AttachOption, ResumeOption, steered
 from farmd.cli.options import NodeArgument
 from farmd.cli.session import Session, verb
-from farmd.operations import change
-from farmd.operations.members import rekey_cluster, remove_member, replace_member
+from farmd.model.operations import RekeyOrder, RemovalOrder
+from farmd.operations import change, follower
 
 ForceKeysOption = Annotated[
     bool,
@@ -34,30 +34,49 @@ def remove(
     """Take NODE out of the cluster for good.
 
     NODE may be off, or stolen. If NODE runs, its connections first get a minute to end. Then the cluster gets new keys,
-    so that nobody can use the old keys that are still on NODE. If this command is interrupted, run it again.
+    so that nobody can use the old keys that are still on NODE. If it fails or is cancelled, run it again.
 
     If two nodes are left, give them a tiebreaker (`farmctl cluster tiebreaker`). Without one, when a node fails,
     the other node goes on only if it reaches a gateway, and no database fails over by itself.
     """
-    if not steered(session, "remove", attach, resume, abort, subject=node):  # The console begins it as an operation.
-        session.follow(remove_member(session, node, force=force, alone=alone))
+    if not steered(session, "remove", attach, resume, abort, subject=node):
+        session.follow(follower.start(session, "remove", RemovalOrder(node, force, alone)))
 
 
 @verb()
-def replace(session: Session, node: NodeArgument, force: ForceKeysOption = False, alone: AloneOption = False) -> None:
+def replace(
+    session: Session,
+    node: NodeArgument,
+    force: ForceKeysOption = False,
+    alone: AloneOption = False,
+    attach: AttachOption = False,
+    resume: ResumeOption = False,
+    abort: AbortOption = False,
+) -> None:
     """Let a new node take the place of NODE, which is lost.
 
     The new node gets NODE's name, number and share of the clients. The cluster gets new keys, so that NODE stays out
     if it starts again. farmctl prints the command to run on the new node.
     """
-    answer = session.follow(replace_member(session, node, force=force, alone=alone))
-    session.print_answer(answer, invitation_text(answer.data))
+    if not steered(session, "replace", attach, resume, abort, subject=node):
+        session.follow(follower.start(session, "replace", RemovalOrder(node, force, alone)))
+    if not abort:
+        answer = session.client().invite(node, alone=alone)
+        session.print_answer(answer, invitation_text(answer.data))
 
 
 @verb()
-def rekey(session: Session, force: ForceKeysOption = False, alone: AloneOption = False) -> None:
+def rekey(
+    session: Session,
+    force: ForceKeysOption = False,
+    alone: AloneOption = False,
+    attach: AttachOption = False,
+    resume: ResumeOption = False,
+    abort: AbortOption = False,
+) -> None:
     """Give the cluster new keys. Clients are served meanwhile."""
-    session.follow(rekey_cluster(session, force=force, alone=alone))
+    if not steered(session, "rekey", attach, resume, abort):
+        session.follow(follower.start(session, "rekey", RekeyOrder(force, alone)))
 
 
 @verb()

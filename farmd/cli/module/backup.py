@@ -9,7 +9,7 @@ import typer
 
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.cli.operation import AbortOption, AttachOption, ResumeOption, steered
-from farmd.cli.options import ConfigOption, YesOption, require_consent
+from farmd.cli.options import ConfigOption
 from farmd.cli.session import Session, verb
 
 MirrorModuleArgument = Annotated[str, typer.Argument(metavar="MODULE", help="A module with a [backup] table")]
@@ -34,7 +34,6 @@ def restore(
     chosen: Annotated[
         str, typer.Argument(metavar="[BACKUP]", help="Its name or ID in your backup program  [default: the newest]")
     ] = "",
-    yes: YesOption = False,
     attach: AttachOption = False,
     resume: ResumeOption = False,
     abort: AbortOption = False,
@@ -46,13 +45,8 @@ def restore(
     it starts with those of the backup. If it does not, the present data come back.
     """
     from farmd.operations import follower
-    from farmd.operations.restore.module import RestoreOrder, module_named
-    from farmd.operations.restore.tasks import job_of
+    from farmd.operations.restore.module import RestoreOrder
 
     if steered(session, "restore", attach, resume, abort, subject=module):
         return
-    job_of(module_named(config, module), chosen)  # It refuses before the question.
-    if not yes:
-        named = f"the backup {chosen}" if chosen else "the newest backup"
-        require_consent(f"{module} stops for a while, and goes back to {named}. Its present data are set aside. Now?")
     session.follow(follower.start(session, "restore", RestoreOrder(module, config.absolute(), chosen)))

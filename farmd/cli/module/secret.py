@@ -70,6 +70,8 @@ def secret(
     else:
         print_note(f"farmctl: {application} has no secret. Set one with `farmctl module secret {application} NAME`")
         return
+    if session.is_dry_run:  # farmd would keep the values for an operation that never comes.
+        follower.begin(session, "secret", SecretOrder(application, "", within, check_timeout, force))
     proposed = client.propose_secrets(application, changes).data
     if not proposed["names"]:
         session.done(f"{application} has these values already")

@@ -12,6 +12,7 @@ import shutil
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +22,7 @@ from farmd import __version__
 from farmd.base.clock import utc_of_s
 from farmd.base.errors import writing
 from farmd.daemon.admin.operations import Operations
+from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.admin import (
@@ -36,6 +38,7 @@ from farmd.host import command, systemd
 from farmd.install import layout, package
 from farmd.install.layout import Kind
 from farmd.model.operations import UpgradeOrder
+from farmd.model.plans import ChangePlan, Consent, PlanStep
 from farmd.operations.record import OperationLog, is_operation_running, text_in
 
 _SCRIPT = layout.HOME / "upgrade-server"
@@ -71,7 +74,7 @@ class PackageUpgrade(Controller):
         self.name, self.every_s = "upgrade", _POLL_S
         self.routes = (
             ApiRoute("/v1/upgrade", "Upgrade", self._show),
-            ApiRoute("/v1/upgrade", "Upgrade", self._begin, "POST"),
+            ChangeRoute("/v1/upgrade", "Upgrade", self._begin),
             ApiRoute("/v1/upgrade/package", "Upgrade", self._take, "POST", is_command=False),
         )
         self._folder = state_dir / "upgrade"
@@ -156,23 +159,42 @@ class PackageUpgrade(Controller):
                 file.write(data)
         return {"version": "", "state": "receiving"}
 
-    async def _begin(self, request: Request, *, sha256: str, everywhere: bool = False) -> Mapping[str, Any]:
+    async def _begin(self, request: Request, consent: Consent, *, sha256: str, everywhere: bool = False) -> Prepared:
         """Start to install the uploaded package on this node, or with `everywhere` on one node after the other.
 
         farmd is restarted soon after.
         """
-        if await self._upgrades_all() if everywhere else systemd.present() and (await systemd.show(UNIT)).runs:
+        if await self._needs_package_of_all() if everywhere else systemd.present() and (await systemd.show(UNIT)).runs:
             raise UPGRADE_RUNNING.error()
         await asyncio.to_thread(self._check_package_fits)
-        if everywhere:
-            if self._operations is None:
-                raise NO_NODES_TO_ASK.error()
-            file = await asyncio.to_thread(lambda: self._verified_package(sha256).rename(self._folder / _ALL))
-            await self._operations.begin("upgrade", UpgradeOrder([str(file)]), request.state.caller.account)
-        else:
-            words = await asyncio.to_thread(self._prepare_node_upgrade, sha256)
-            await _run(*systemd.detached(words, "farmd: another version is installed", UNIT))
-        where = " on all nodes" if everywhere else ""
+        await asyncio.to_thread(self._verified_package, sha256)
+        if not everywhere:
+            step = PlanStep("install", "This node installs the package, and goes back if it has a new problem")
+            plan = ChangePlan("Upgrade farmd on this node", (step,), basis=sha256)
+            return Prepared(plan, partial(self._install_here, sha256))
+        if self._operations is None:
+            raise NO_NODES_TO_ASK.error()
+        order = UpgradeOrder([str(self._folder / _ALL)])
+        of_all = await self._operations.prepare("upgrade", order, request.state.caller, consent, lambda _: {})
+
+        async def install_everywhere() -> Mapping[str, Any]:
+            await asyncio.to_thread(lambda: self._verified_package(sha256).rename(self._folder / _ALL))
+            await of_all.run()
+            return await self._report_begun(sha256, " on all nodes")
+
+        return Prepared(of_all.plan, install_everywhere)
+
+    async def _needs_package_of_all(self) -> bool:
+        """Return whether an upgrade of all nodes runs here or waits, whose package another one would replace."""
+        records = self._operations.book.open if self._operations else ()
+        return any(record.kind == "upgrade" and record.is_waiting for record in records) or await self._upgrades_all()
+
+    async def _install_here(self, sha256: str) -> Mapping[str, Any]:
+        words = await asyncio.to_thread(self._prepare_node_upgrade, sha256)
+        await _run(*systemd.detached(words, "farmd: another version is installed", UNIT))
+        return await self._report_begun(sha256, "")
+
+    async def _report_begun(self, sha256: str, where: str) -> Mapping[str, Any]:
         self._emit("upgrade.begun", f"another version of farmd is being installed{where} (SHA-256 {sha256[:12]}...)")
         return {"version": (await _installed_version())[0], "state": "starting"}
 

@@ -99,6 +99,7 @@ class RollingNode(Controller):
             ApiRoute("/v1/rolls/{roll}/stage", "Operation", self._enter, "POST", control, is_command=False),
             ApiRoute("/v1/rolls/{roll}/end", "Operation", self._end, "POST", control, is_command=False),
             ApiRoute("/v1/rolls/{roll}/script", "Operation", self._start_script, "POST"),
+            ApiRoute("/v1/rolls/{roll}/check-script", "Operation", self._check_script, "POST", is_command=False),
             ApiRoute("/v1/rolls/{roll}/measure", "Operation", self._measure, "POST", control, is_command=False),
             ApiRoute("/v1/rolls/{roll}/votes", "CanaryVotes", self._votes),
             ApiRoute("/v1/rolls/{roll}/canary", "Canary", self._judge),
@@ -367,18 +368,24 @@ class RollingNode(Controller):
         self._set_lease(replace(lease, until_ns=0) if self._script_runs() else RollLease())
         return Operation(accepted=True, text=f"the {lease.what} is over")
 
-    async def _start_script(self, request: Request, body: ScriptBody) -> Operation:
-        """Start one of a module's own scripts, once for each lease."""
+    async def _check_script(self, body: ScriptBody) -> Operation:
+        """Refuse a script that a rolling operation could not run on this node. This needs no lease."""
         await self._modules.module(body.module)  # It raises if there is none.
-        self._require_lease(request)
         supervisor = self._modules.supervisors[body.module]
         if supervisor.config.has_one_owner:
             raise rolling.ROLL_NEEDS_ALL_NODES.error(module=body.module)
         folder = supervisor.config.scripts
         if not await asyncio.to_thread(_is_script, supervisor, body.script):
             raise rolling.NO_SUCH_SCRIPT.error(script=repr(body.script), folder=folder, me=self._config.me.name)
+        return Operation(accepted=True, text=f"{body.module} is about to run its script {body.script}")
+
+    async def _start_script(self, request: Request, body: ScriptBody) -> Operation:
+        """Start one of a module's own scripts, once for each lease."""
+        answer = await self._check_script(body)
+        self._require_lease(request)
         if body.dry_run:
-            return Operation(accepted=True, text=f"{body.module} is about to run its script {body.script}")
+            return answer
+        supervisor = self._modules.supervisors[body.module]
         if self._script is None:
             self._script = asyncio.create_task(_run_script(supervisor, body), name=f"script of {body.module}")
         return Operation(accepted=True, text=f"{body.module} runs its script {body.script}")

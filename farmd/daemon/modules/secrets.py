@@ -78,7 +78,7 @@ class SecretsInUse:
 
 
 @dataclass(frozen=True, slots=True)
-class Proposal:
+class ProposedSecrets:
     """The changes of an operation that has yet to run, and must not record them."""
 
     application: str
@@ -132,7 +132,9 @@ class ApplicationSecrets(Controller):
         self._in_use_file = StateFile.of_type(SecretsInUse, config.run_dir / "secrets-in-use.json", SecretsInUse())
         self._in_use = self._in_use_file.read()
         self._writing = asyncio.Lock()
-        self._proposals_file = StateFile.of_type(dict[str, Proposal], config.run_dir / "secrets-proposed.json", {})
+        self._proposals_file = StateFile.of_type(
+            dict[str, ProposedSecrets], config.run_dir / "secrets-proposed.json", {}
+        )
         self._proposals = self._proposals_file.read()
         """By id. They outlast a restart of farmd, but not a boot."""
         self._has_asked = self._was_away = False
@@ -362,7 +364,9 @@ class ApplicationSecrets(Controller):
                 raise catalogue.NO_SUCH_SECRET.error(name=name, application=application)
         ident = os.urandom(8).hex()
         if changes:
-            self._set_proposals(self._proposals | {ident: Proposal(application, changes, time.time() + _PROPOSAL_S)})
+            self._set_proposals(
+                self._proposals | {ident: ProposedSecrets(application, changes, time.time() + _PROPOSAL_S)}
+            )
         return {"names": sorted(changes), "proposal": ident}
 
     async def _claim_proposal(self, application: str, *, proposal: str) -> Mapping[str, Any]:
@@ -373,7 +377,7 @@ class ApplicationSecrets(Controller):
         self._set_proposals({ident: other for ident, other in self._proposals.items() if ident != proposal})
         return {"values": claimed.changes}
 
-    def _set_proposals(self, proposals: Mapping[str, Proposal]) -> None:
+    def _set_proposals(self, proposals: Mapping[str, ProposedSecrets]) -> None:
         """Keep those of `proposals` that have not expired."""
         valid = {ident: proposal for ident, proposal in proposals.items() if proposal.until_s > time.time()}
         if valid != self._proposals:

@@ -55,7 +55,7 @@ ARCHIVE_NOT_UNPACKED = refusal(
 DEPLOY_USAGE = refusal(
     "deploy-usage",
     "deploy",
-    "it takes either DIR, or --image, or one of --attach, --resume and --abort, and --dry-run only with DIR",
+    "it takes either DIR, or --image, or one of --attach, --resume and --abort",
     "Name the directory with the new files, or - for a tar or zip archive on stdin",
     raises=BadRequest,
 )

@@ -92,7 +92,7 @@ STEERING_USAGE = refusal(
     "steering-usage",
     "--attach, --resume and --abort",
     "they act on an operation that was begun earlier",
-    "Give only one of them, or else the arguments of a new operation",
+    "Give only one of them, or else the arguments of a new operation, such as --dry-run",
     raises=BadRequest,
 )
 

@@ -24,6 +24,7 @@ from farmd.config.app.values import APP_FILE, Instances
 from farmd.config.module.proxy_text import PROXY_MODULE
 from farmd.findings.catalogue import applications as findings
 from farmd.findings.catalogue.releases import ARCHIVE_NOT_UNPACKED
+from farmd.model.plans import ChangePlan, PlanStep
 from farmd.model.rolling import START_S, ReleaseOrder
 from farmd.operations import clock
 from farmd.operations.apps.modules import await_removal, change_modules, living_nodes
@@ -31,7 +32,8 @@ from farmd.operations.apps.plan import AppPlan, module_texts, plan_release, rele
 from farmd.operations.archive import remove_unpacked, unpack
 from farmd.operations.clients import Clients
 from farmd.operations.deploy import KIND as RELEASE_KIND
-from farmd.operations.deploy import run_release_order
+from farmd.operations.deploy import release_plan, run_release_order
+from farmd.operations.planning import member_status, serving_nodes
 from farmd.operations.progress import Progress, Steps, run, uninterrupted, wait
 from farmd.operations.runner import OperationKind, Run
 from farmd.operations.sync import sync
@@ -75,7 +77,7 @@ def _deploy(deployment: AppRun) -> Steps[None]:
     if order.archive:
         order = _with_unpacked_archive(order)
     try:
-        plan = _plan(cluster, order)
+        plan = _plan_modules(cluster, order)
         changed = {**plan.before_files, **plan.after_files}
         deployment.state.former = {module: plan.modules.get(module, "") for module in changed}
         deployment.state.new_modules = [module for module in changed if module not in plan.modules]
@@ -112,11 +114,26 @@ def _with_unpacked_archive(order: AppOrder) -> AppOrder:
     return replace(order, release=replace(order.release, source=str(folder), is_unpacked=True))
 
 
-def _plan(cluster: Clients, order: AppOrder) -> AppPlan:
+def _plan(cluster: Clients, order: AppOrder) -> ChangePlan:
+    """Return the plan of `order`. farmd cannot read the release, so the first step reviews it."""
+    if order.release.action == "rollback":
+        _earlier_app_text(cluster, order)
+    status = member_status(cluster)
+    plan = release_plan(status, order.release, order.name, serving_nodes(status))
+    review = PlanStep("review", f"Check {APP_FILE}, and give the modules of {order.name} what the release needs")
+    return ChangePlan(plan.what, (review, *plan.steps), plan.risks)
+
+
+def _earlier_app_text(cluster: Clients, order: AppOrder) -> str:
+    if not (text := release_file(cluster, order.name, order.release.version)):
+        raise findings.NO_EARLIER_RELEASE.error(application=order.name)
+    return text
+
+
+def _plan_modules(cluster: Clients, order: AppOrder) -> AppPlan:
     """Read the `farm-app.toml` of the release in `order`, and plan its modules. Raises FarmError for any mistake."""
     if order.release.action == "rollback":
-        if not (text := release_file(cluster, order.name, order.release.version)):
-            raise findings.NO_EARLIER_RELEASE.error(application=order.name)
+        text = _earlier_app_text(cluster, order)
     else:
         text = read_app_text(Path(order.release.source))
     app = parse_app(text)
@@ -248,6 +265,8 @@ KIND = OperationKind(
     what=lambda order: f"{'rollback' if order.release.action == 'rollback' else 'deployment'} of {order.name}",
     command="deploy",
     check=lambda order: RELEASE_KIND.check(order.release),
+    plan=_plan,
     undo=_undo,
     goes_on=False,
+    owns_modules=True,
 )

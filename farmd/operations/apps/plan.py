@@ -24,7 +24,7 @@ from farmd.config.toml_text import config_error
 from farmd.findings.catalogue import applications as findings
 from farmd.operations.change import patient_client
 from farmd.operations.clients import Clients
-from farmd.operations.progress import Progress, Steps, done, run
+from farmd.operations.progress import Progress, Steps, run
 from farmd.operations.sync import sync
 
 
@@ -109,8 +109,6 @@ def show_plan(cluster: Clients, plan: AppPlan, source: str) -> Steps[None]:
     if plan.has_release:
         paths, owner = [str(layout.folder(app.name))], layout.user(app.name)
         yield from sync(cluster, "compare", paths, source=source, owner=owner, is_exact=True)
-    else:
-        yield done("nothing was changed")
 
 
 def _host_errors(app: AppConfig, modules: Mapping[str, str]) -> list[ValidationError]:

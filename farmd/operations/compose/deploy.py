@@ -23,6 +23,7 @@ from farmd.compose.translation import served_ports, with_private_ports, with_rul
 from farmd.config import stacks
 from farmd.findings.catalogue import stacks as findings
 from farmd.model.containers import ContainerNeeds
+from farmd.model.plans import ChangePlan, Needs, PlanStep, Risk
 from farmd.model.rolling import ReleaseOrder
 from farmd.operations.apps.deploy import clear_folder, without_last
 from farmd.operations.apps.modules import change_modules
@@ -32,8 +33,9 @@ from farmd.operations.clients import Clients
 from farmd.operations.compose import images, plain
 from farmd.operations.compose.release import refuse_spread_data, stack_modules
 from farmd.operations.deploy import KIND as RELEASE_KIND
-from farmd.operations.deploy import run_release_order
+from farmd.operations.deploy import release_plan, run_release_order
 from farmd.operations.module_change import wait_for_module
+from farmd.operations.planning import member_status, serving_nodes
 from farmd.operations.progress import Progress, Steps, done, run, uninterrupted, wait
 from farmd.operations.runner import OperationKind, Run
 from farmd.operations.sync import sync
@@ -91,12 +93,38 @@ def require_holder(cluster: Clients, name: str, text: str) -> None:
         raise findings.STACK_ELSEWHERE.error(module=name, cause="this node does not have it", nodes=" or ".join(nodes))
 
 
-def restart_notice(name: str) -> Progress:
-    """Return the warning that comes before a new release of the mirrored stack `name`."""
-    text = (
+def _restart_text(name: str) -> str:
+    return (
         f"{name} runs on one node, so it is down while it restarts. If the release fails, its data are not rolled back"
     )
-    return Progress("restart", text, kind="warning")
+
+
+def _checked_module_text(cluster: Clients, order: StackOrder) -> str:
+    """Return the module.toml of the stack in `order`. Raises FarmError if the order does not fit the modules."""
+    name, texts = order.name, module_texts(cluster)
+    if present := sorted(order.new_modules.keys() & texts.keys()):
+        raise findings.STACK_EXISTS.error(module=present[0])
+    if name not in stack_modules(order.new_modules or texts):
+        raise findings.NO_SUCH_STACK.error(subject=name)
+    if order.new_modules:
+        return order.new_modules[name]
+    require_holder(cluster, name, texts[name])
+    return texts[name]
+
+
+def _plan(cluster: Clients, order: StackOrder) -> ChangePlan:
+    name, values = order.name, module_values(_checked_module_text(cluster, order))
+    status = member_status(cluster)
+    plan = release_plan(status, order.release, name, sorted(values.get("nodes", ())) or serving_nodes(status))
+    if order.new_modules:
+        add = PlanStep("add-module", f"Add {listed(list(order.new_modules))} in place of the plain Compose")
+        return ChangePlan(plan.what, (add, *plan.steps), plan.risks)
+    if values.get("mode") != "mirror":
+        return plan
+    # A folder may restart a database that nobody had in mind. Any other order names the stack.
+    is_folder = order.release.action == "deploy" and not (order.images or order.archive)
+    restart = Risk("stack-restarts", _restart_text(name), Needs.YES if is_folder else Needs.NOTHING)
+    return ChangePlan(plan.what, plan.steps, (restart, *plan.risks))
 
 
 def _deploy(deployment: StackRun) -> Steps[None]:
@@ -122,9 +150,7 @@ def _add(deployment: StackRun) -> Steps[Progress]:
     """Make the module of `deployment`, and deploy its first release. Return the last step, unyielded."""
     cluster, order, state = deployment.cluster, deployment.order, deployment.state
     name, stack = order.name, _stack_in(order.release.source)
-    if present := sorted(order.new_modules.keys() & module_texts(cluster).keys()):
-        raise findings.STACK_EXISTS.error(module=present[0])
-    refuse_spread_data(stack, name, order.new_modules[name], None)
+    refuse_spread_data(stack, name, _checked_module_text(cluster, order), None)
     engine = stack_modules(order.new_modules)[name].engine
     project = plain.plain_project(engine, stack)
     first_data = {"data_of": name, "data_on": deployment.record.leader} if stack.is_mirrored else {}
@@ -155,10 +181,9 @@ def _add(deployment: StackRun) -> Steps[Progress]:
 def _update(deployment: StackRun) -> Steps[Progress]:
     """Deploy the release of `deployment` to its module, and fit the rules to it. Return the last step, unyielded."""
     cluster, order = deployment.cluster, deployment.order
-    name, release, texts = order.name, order.release, module_texts(cluster)
-    if (compose := stack_modules(texts).get(name)) is None:
-        raise findings.NO_SUCH_STACK.error(subject=name)
-    require_holder(cluster, name, texts[name])
+    name, release = order.name, order.release
+    texts = {name: _checked_module_text(cluster, order)}
+    compose = stack_modules(texts)[name]
     old = released_stack(cluster, name)
     wanted = images.uploaded_images(name, Path(order.archive)) if order.archive else order.images
     if wanted and old:
@@ -180,7 +205,7 @@ def _update(deployment: StackRun) -> Steps[Progress]:
         if wanted or release.action == "deploy":  # A rollback may bring back what has run.
             refuse_spread_data(new, name, texts[name], old)
         if old and new.is_mirrored:
-            yield restart_notice(name)
+            yield Progress("restart", _restart_text(name), kind="warning")
         deployment.state.former = {name: texts[name]}
         deployment.save()
         old_ports, new_ports = served_ports(old, texts[name]), served_ports(new, texts[name])
@@ -275,6 +300,8 @@ KIND = OperationKind(
     what=lambda order: f"{'rollback' if order.release.action == 'rollback' else 'deployment'} of {order.name}",
     command="deploy",
     check=lambda order: RELEASE_KIND.check(order.release),
+    plan=_plan,
     undo=_undo,
     goes_on=False,
+    owns_modules=True,
 )

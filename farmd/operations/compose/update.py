@@ -5,10 +5,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from farmd.apps.translation import module_values
-from farmd.base.errors import FarmError
 from farmd.base.files.checkout import commit_note
 from farmd.base.phrases import listed
 from farmd.base.terminal import printable
@@ -18,24 +18,38 @@ from farmd.compose.reading import PlainProject
 from farmd.compose.stack import Stack, StackImage
 from farmd.config import stacks
 from farmd.findings.catalogue import stacks as findings
+from farmd.model.plans import ChangePlan
 from farmd.model.rolling import ReleaseOrder
 from farmd.operations import archive, follower
 from farmd.operations.apps.plan import module_texts
 from farmd.operations.clients import Clients
 from farmd.operations.compose import release
-from farmd.operations.compose.deploy import KIND_NAME, StackOrder, released_stack, require_holder, restart_notice
-from farmd.operations.operator import Operator
+from farmd.operations.compose.deploy import KIND_NAME, StackOrder, released_stack, require_holder
 from farmd.operations.progress import Progress, Steps, done, warnings_of
 
 
-def update_stacks(
-    cluster: Clients, order: ReleaseOrder, module: str, operator: Operator, *, dry_run: bool
-) -> Steps[None]:
-    """Deploy the Compose folder `order.source` to `module`, or else to each module of its project. Raises FarmError.
+def update_stacks(cluster: Clients, order: ReleaseOrder, module: str) -> Steps[None]:
+    """Deploy the Compose folder `order.source` to `module`, or else to each module of its project. Raises FarmError."""
+    folder = Path(order.source)
+    if not (changed := (yield from _changed_stacks(cluster, folder, module))):
+        yield done("nothing was changed")
+        return
+    note = order.note or commit_note(folder)
+    for name, (stack, earlier) in changed.items():
+        source = yield from release.write_release(stack, earlier)
+        wanted = StackOrder(name, replace(order, source=source, note=note, is_unpacked=True))
+        yield from follower.start(cluster, KIND_NAME, wanted, partial(archive.remove_unpacked, source))
 
-    All releases are made first, and a database's goes first. With `dry_run`, only say what would change.
-    """
-    folder, texts = Path(order.source), module_texts(cluster)
+
+def plan_updates(cluster: Clients, order: ReleaseOrder, module: str) -> Steps[list[ChangePlan]]:
+    """Yield what `update_stacks` would change, and return the plans of its operations."""
+    changed = yield from _changed_stacks(cluster, Path(order.source), module)
+    return [follower.plan(cluster, KIND_NAME, StackOrder(name, order)) for name in changed]
+
+
+def _changed_stacks(cluster: Clients, folder: Path, module: str) -> Steps[dict[str, tuple[Stack, Stack | None]]]:
+    """Check the `folder`, and return the new and the earlier release of each stack that differs, a database's first."""
+    texts = module_texts(cluster)
     modules = release.stack_modules(texts)
     if module:
         project = PlainProject(ContainerEngine(modules[module].engine), folder, modules[module].project)
@@ -66,27 +80,10 @@ def update_stacks(
             yield Progress("unchanged", f"{name}: nothing that its containers get has changed", kind="remark")
             continue
         changed[name] = stack, earlier
-        if dry_run:
+        if cluster.is_dry_run:
             yield from release.name_left_out(stack, is_whole=True)
         yield Progress("plan", printable("\n".join(_differences(name, stack, earlier))), kind="remark")
-    restarted = [name for name, (stack, earlier) in changed.items() if stack.is_mirrored and earlier]
-    if dry_run or (operator.is_present and not operator.yes):
-        yield from map(restart_notice, restarted)
-    if dry_run or not changed:
-        yield done("nothing was changed")
-        return
-    if restarted and operator.is_present and not operator.yes:
-        operator.agree(f"Restart {listed(restarted)}?")
-    note = order.note or commit_note(folder)
-    for name, (stack, earlier) in changed.items():
-        source = yield from release.write_release(stack, earlier)
-        try:
-            wanted = StackOrder(name, replace(order, source=source, note=note, is_unpacked=True))
-            deployment = follower.begin(cluster, KIND_NAME, wanted)
-        except FarmError:
-            archive.remove_unpacked(source)
-            raise
-        yield from follower.follow(cluster, deployment)
+    return changed
 
 
 def _refuse_lost_variables(name: str, folder: Path) -> None:

@@ -17,14 +17,17 @@ from pathlib import Path
 from farmd.base.envelope import envelope
 from farmd.base.errors import FarmError
 from farmd.base.phrases import duration, in_bytes
+from farmd.base.places import DEFAULT_CONFIG
 from farmd.config.farm import reader
 from farmd.config.module.values import ModuleConfig
 from farmd.findings.catalogue import restoring
 from farmd.findings.catalogue.module_commands import NO_SUCH_MODULE
 from farmd.findings.finding import reworded
+from farmd.model.plans import ChangePlan, PlanStep, Risk
 from farmd.model.restore import RestoreTask
 from farmd.operations.clients import Clients
 from farmd.operations.module_condition import condition, start_failure
+from farmd.operations.planning import is_busy, member_status
 from farmd.operations.progress import Progress, Steps, wait
 from farmd.operations.recover.commands import has_ended
 from farmd.operations.restore.pair import PairNodeState, allow_backups, despite_restarts, pair_states, wait_for_standby
@@ -44,7 +47,7 @@ class RestoreOrder:
     """The request to restore `module` from `backup`, or from the newest. `farm_toml` is the leading node's file."""
 
     module: str
-    farm_toml: Path
+    farm_toml: Path = DEFAULT_CONFIG
     backup: str = ""
 
 
@@ -86,6 +89,36 @@ def module_named(farm_toml: Path, name: str) -> ModuleConfig:
     return modules[name]
 
 
+def _restorable_module(order: RestoreOrder) -> tuple[ModuleConfig, list[str]]:
+    """Return the module of `order` and its two nodes. Raises FarmError if it does not say how to restore."""
+    module = module_named(order.farm_toml, order.module)
+    job_of(module, order.backup)
+    assert module.pair is not None
+    return module, list(module.pair.nodes)
+
+
+def _primary_in(states: dict[str, PairNodeState], module: str) -> str:
+    for node, node_state in states.items():
+        if node_state.is_primary:
+            return node
+    raise restoring.RESTORE_NEEDS_PRIMARY.error(module=module)
+
+
+def _plan(cluster: Clients, order: RestoreOrder) -> ChangePlan:
+    name, (_, nodes) = order.module, _restorable_module(order)
+    if not is_busy(member_status(cluster)):
+        _primary_in(pair_states(cluster, name, nodes), name)
+    backup = f"the backup {order.backup}" if order.backup else "the newest backup"
+    steps = (
+        PlanStep("fetch", f"The primary fetches {backup}, while {name} serves"),
+        *(PlanStep("hold", f"{name} stops on {node}", node) for node in sorted(nodes)),
+        PlanStep("exchange", "The primary sets the present data aside, and puts the backup in their place"),
+        PlanStep("start", f"{name} starts. If it does not, the present data come back"),
+    )
+    risk = Risk("restored", f"{name} stops for a while, and goes back to {backup}. Its present data are set aside")
+    return ChangePlan(f"Restore {name} from {backup}", steps, (risk,))
+
+
 def restore_module(run: RestoreRun) -> Steps[None]:
     """Restore the ordered module, or go on with that. A failure brings the earlier data back, and raises FarmError."""
     state = run.state
@@ -112,16 +145,11 @@ def restore_module(run: RestoreRun) -> Steps[None]:
 def _fetch(run: RestoreRun) -> Steps[None]:
     """Have the primary fetch and check the backup, and record what the two nodes do before they are held."""
     order, state = run.order, run.state
-    module = module_named(order.farm_toml, order.module)
-    job_of(module, order.backup)  # It refuses a module without a restore command.
-    assert module.pair is not None
-    nodes = list(module.pair.nodes)
+    module, nodes = _restorable_module(order)
     if state.restore is not None:  # After a reboot, the mirror needs a moment.
         yield from _wait_for_primary(run.cluster, module.name, nodes)
     states = pair_states(run.cluster, module.name, nodes)
-    primary = next((node for node, node_state in states.items() if node_state.is_primary), "")
-    if not primary:
-        raise restoring.RESTORE_NEEDS_PRIMARY.error(module=module.name)
+    primary = _primary_in(states, module.name)
     job = job_of(module, order.backup, _real_paths(module, states, primary))
     if state.restore is not None and state.restore.node != primary:
         yield from clean_up(run.cluster, state.restore)
@@ -310,6 +338,7 @@ KIND = OperationKind(
     steps=restore_module,
     what=lambda order: f"restore of {order.module}",
     command="module restore",
+    plan=_plan,
     undo=undo_restore,
     goes_on=True,
 )

@@ -246,6 +246,7 @@ class Farmd:
         yield ChangeRoute("/v1/members/{member}/ready", "Operation", api.ready, "POST")
         for controller in self._controllers:
             yield from controller.routes
+            yield from (route.plan_route for route in controller.routes if isinstance(route, ChangeRoute))
 
     def _modelled_routes(self):
         settings, releases = self.cluster.settings, self.cluster.releases

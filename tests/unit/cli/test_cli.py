@@ -440,8 +440,6 @@ class ClusterOfTwo(Client):
 @pytest.mark.parametrize(
     ("command", "kind"),
     [
-        ("node remove node2", "Operation"),
-        ("cluster rekey --force", "Operation"),
         ("events web", "EventList"),
         ("module edit web", "Operation"),
     ],

@@ -14,7 +14,7 @@ from unittest.mock import MagicMock
 import pytest
 
 from farmd.base.errors import PeerError, Refused
-from farmd.cli.cluster import backup, configuration, init, members
+from farmd.cli.cluster import backup, configuration, init
 from farmd.cli.session import Session
 from farmd.config.farm import reader
 from farmd.findings.catalogue.founding import (
@@ -38,6 +38,8 @@ from farmd.host.frames import claims
 from farmd.host.net import interfaces
 from farmd.joining import farm_text, founding, frames, network
 from farmd.joining.farm_text import NewMember
+from farmd.model.operations import RekeyOrder, RemovalOrder
+from farmd.model.plans import Needs
 from farmd.operations import change, progress
 from farmd.operations import members as operation
 from farmd.revisions.archive import RevisionArchive
@@ -107,44 +109,68 @@ def cluster(monkeypatch):
     return cluster
 
 
+def remove(node, **options):
+    """Run the steps of a removal, and print them as farmctl does."""
+    session = Session.from_environment()
+    session.follow(operation.remove_member(session, RemovalOrder(node, **options)))
+
+
 @pytest.mark.parametrize("step", ["add", "use", "drop"])
 def test_a_removal_that_was_cut_short_goes_on_when_it_is_typed_again(cluster, step):
-    session = Session.from_environment()
     cluster.cut_at = step
     with pytest.raises(KeyboardInterrupt):
-        members.remove(session, "node3", force=True)
+        remove("node3", force=True)
     assert cluster.configuration().data["former"] == ["node3"]
 
     cluster.cut_at = ""
-    members.remove(session, "node3")
+    remove("node3")
     assert cluster.changes[-3:] == ["add", "use", "drop"]
     assert cluster.changes.count("node3") == 1
     with raises_kind(NOT_A_MEMBER, name="node3"):
-        members.remove(session, "node3")
+        remove("node3")
 
 
 def test_the_name_of_a_module_leads_to_module_remove(cluster, monkeypatch):
     status = {"members": cluster.members, "modules": [{"name": "nginx"}]}
     monkeypatch.setattr(cluster, "status", lambda: SimpleNamespace(data=status))
     with raises_kind(MODULE_IS_NO_MEMBER, name="nginx"):
-        members.remove(Session.from_environment(), "nginx")
+        remove("nginx")
 
 
 def test_a_server_that_cannot_be_removed_keeps_its_clients(cluster):
     with pytest.raises(Refused, match="module db has a replica"):
-        members.remove(Session.from_environment(), "node2", force=True)
+        remove("node2", force=True)
+
+
+@pytest.mark.parametrize(
+    ("kind", "order"),
+    [
+        (operation.REMOVE, RemovalOrder("node3", force=True, alone=True)),
+        (operation.REPLACE, RemovalOrder("node3", force=True, alone=True)),
+        (operation.REKEY, RekeyOrder(force=True, alone=True)),
+    ],
+)
+def test_a_plan_without_a_quorum_needs_the_code_of_a_second_primary(cluster, monkeypatch, kind, order):
+    members = [member(1), member(2, "failed"), member(3, "failed")]
+    status = {"members": members, "problems": [], "pairs": {"db": ["node1", "node2"]}}
+    monkeypatch.setattr(cluster, "status", lambda: SimpleNamespace(data=status, node="node1"))
+    monkeypatch.setattr(operation, "_node_answers", lambda *_: False)
+
+    needs = {risk.code: risk.needs for risk in kind.plan(Session.from_environment(), order).risks}
+
+    assert (needs["second-primary"], needs["keys-missed"], cluster.changes) == (Needs.CODE, Needs.YES, [])
 
 
 def test_a_witness_leaves_without_a_drain(cluster):
     cluster.members = [member(1), member(2), member(3, role="witness")]
-    members.remove(Session.from_environment(), "witness")
+    remove("witness")
     assert cluster.changes == ["witness", "add", "use", "drop"]
 
 
 def test_a_server_cannot_prevent_its_removal_by_closing_its_port(cluster, monkeypatch):
     cluster.members = [member(1), member(2), member(3), member(4, role="witness")]
     monkeypatch.setattr(cluster, "leave", MagicMock(side_effect=PeerError("witness", "no answer", "See there")))
-    members.remove(Session.from_environment(), "witness")
+    remove("witness")
     assert cluster.changes == ["witness", "add", "use", "drop"]
 
 
@@ -154,7 +180,7 @@ def test_a_removal_says_that_two_servers_need_a_tiebreaker(cluster, order, monke
     monkeypatch.setattr(
         cluster, "status", lambda: SimpleNamespace(data={"members": cluster.members, "problems": problems})
     )
-    members.remove(Session.from_environment(), "node3")
+    remove("node3")
     assert "the two nodes have no tiebreaker. Choose a store" in capsys.readouterr().err
 
 
@@ -168,7 +194,7 @@ def test_a_server_whose_vote_is_needed_is_not_made_to_leave(cluster, monkeypatch
     monkeypatch.setattr(cluster, "drain", lambda *_, **_how: None)
     monkeypatch.setattr(operation, "commit", refuse)
     with pytest.raises(Refused, match="only 2 of 4"):
-        members.remove(Session.from_environment(), "node4", force=True)
+        remove("node4", force=True)
     assert cluster.members[3]["state"] == "drained"
 
 
@@ -182,7 +208,7 @@ def test_a_server_is_asked_itself_to_let_its_clients_go(cluster, monkeypatch):
         cluster.members[2] = member(3, "drained")
 
     monkeypatch.setattr(cluster, "drain", drain)
-    members.remove(Session.from_environment(), "node3")
+    remove("node3")
     assert drained == ["node3"]
 
 
@@ -190,7 +216,7 @@ def test_the_last_server_gets_new_keys_only_when_it_needs_no_vote_of_the_removed
     cluster.members, cluster.is_settled = [member(1), member(3, "left")], False
     monkeypatch.setattr(operation, "_EVERYWHERE_S", 0)
     with raises_kind(REMOVED_VOTER_NEEDED):
-        members.remove(Session.from_environment(), "node3")
+        remove("node3")
     assert cluster.changes == ["node3"]
 
 
@@ -205,7 +231,7 @@ def test_a_removal_that_is_not_in_force_names_the_server_that_cannot_write_it(cl
     monkeypatch.setattr(cluster, "configuration", stuck)
     monkeypatch.setattr(change, "_IN_FORCE_S", 0)
     with raises_kind(REVISION_LATE_BEHIND, cause="on node2 it cannot be written") as caught:
-        members.remove(Session.from_environment(), "node3")
+        remove("node3")
     assert "`farmctl node remove node3` again" in caught.value.next_step
 
 
@@ -228,7 +254,7 @@ def test_a_removal_is_not_done_while_the_removed_server_votes(cluster, monkeypat
     monkeypatch.setattr(cluster, "status", lambda: SimpleNamespace(data={"members": cluster.members, **said}))
     monkeypatch.setattr(change, "_VOTERS_S", 0)
     with raises_kind(VOTERS_LATE, achieved="node3 is no longer in the cluster", cause=late["text"]):
-        members.remove(Session.from_environment(), "node3")
+        remove("node3")
     assert cluster.changes == ["node3", "add", "use", "drop"]
 
 
@@ -333,11 +359,11 @@ def test_new_keys_name_a_server_that_is_heard_but_does_not_answer(cluster, monke
     monkeypatch.setattr(Session, "client", lambda session: mute if session.node == "node3" else cluster)
     monkeypatch.setattr(operation, "_ANSWER_S", 0)
     with raises_kind(ONLY_HEARTBEATS, nodes=["node3"], port=4807):
-        members.rekey(Session.from_environment())
+        operation.REKEY.plan(Session.from_environment(), RekeyOrder())
 
     mute.configuration.side_effect = Refused("node3", "it says why itself", "Fix that")
     with pytest.raises(Refused, match="it says why itself"):
-        members.rekey(Session.from_environment())
+        operation.REKEY.plan(Session.from_environment(), RekeyOrder())
 
 
 @pytest.mark.parametrize(

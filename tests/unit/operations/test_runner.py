@@ -24,7 +24,9 @@ class Job:
 
     def __init__(self):
         self.members, self.fails_at, self.log, self.now_s = ["a", "b", "c"], "", [], 1000.0
-        self.kind = OperationKind(NoState, Painted, self.paint, str, "paint", undo=self.wipe, node_fields=("finished",))
+        self.kind = OperationKind(
+            NoState, Painted, self.paint, str, "paint", plan=None, undo=self.wipe, node_fields=("finished",)
+        )
         self.book = book.OperationBook()
         names = {"kind": "paint", "what": "painting", "command": "paint", "by": "ops", "leader": "a"}
         self.book.merge(self.book.new_record(self.now_s, order={}, **names))

@@ -4,6 +4,7 @@
 import asyncio
 import json
 from contextlib import nullcontext
+from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
@@ -18,7 +19,9 @@ from farmd.daemon.api import server as api
 from farmd.findings.catalogue import patching as found
 from farmd.host import processes
 from farmd.host.launch import PlainProcesses
+from farmd.model.plans import ChangePlan
 from farmd.model.runtime.callers import AccessRole
+from farmd.operations import patch
 from tests.raising import raises_kind
 from tests.unit.console.browsing import send
 from tests.unit.fake_farmd import FakeFarmd
@@ -54,7 +57,8 @@ def config(tmp_path):
 
 
 @pytest.fixture
-def operations(config, launcher):
+def operations(config, launcher, monkeypatch):
+    monkeypatch.setattr(patch, "KIND", replace(patch.KIND, plan=lambda *_: ChangePlan("Patch", ())))  # No socket here.
     return Operations(config, launcher, Mock(others=[]), AsyncMock(return_value=[]), nullcontext, lambda *_: None)
 
 

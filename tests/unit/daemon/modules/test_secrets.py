@@ -243,6 +243,7 @@ async def test_a_proposal_names_what_would_change_and_is_given_out_once(nodes):
     proposed = await nodes[0].ask("PUT", f"{SHOP}/proposal", values={"SAME": "1", "OTHER": "2"})
 
     assert proposed["names"] == ["OTHER"]
+    nodes[0].start()  # Its operation may wait in line while farmd restarts.
     assert await nodes[0].ask("POST", f"{SHOP}/proposal", proposal=proposed["proposal"]) == {"values": {"OTHER": "2"}}
     with raises_kind(catalogue.NO_SECRET_PROPOSAL):
         await nodes[0].ask("POST", f"{SHOP}/proposal", proposal=proposed["proposal"])
