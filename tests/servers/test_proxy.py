@@ -239,7 +239,7 @@ def test_the_guides_settings_load_under_clients_and_wrong_ones_change_nothing(si
     settings = recipe(GUIDE, "trusted_proxies").replace("shop:8000", f"nginx:{PLAIN_PORT}")
     # A regular expression needs rights that farmd's own unit lacks.
     settings = settings.replace("backend rates", "http-request deny if { path_reg ^/hidden/.*[.]git }\nbackend rates")
-    edited = settings + before[before.index("[[vip]]") :]
+    edited = edit.edit(settings + before[before.index("[[vip]]") :], edit.Set(("proxy", "cookie"), "node"))
     ask = ["curl", "-ksI", "--resolve", f"{SITE_NAME}:443:{VIP}", f"https://{SITE_NAME}/static/logo.svg"]
     with nobody_fails(site):
         site.write("node1", {PROXY_TOML: edited.replace("deny_status", "deny_stats")})
