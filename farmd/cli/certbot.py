@@ -13,13 +13,15 @@ from collections.abc import Sequence
 from functools import partial
 from itertools import chain, count
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, NamedTuple
 
 import typer
 
 from farmd.base.errors import writing
+from farmd.base.net.codec import to_json
 from farmd.base.places import DEFAULT_CONFIG
-from farmd.cli.output import print_note, say
+from farmd.cli.consent import plan_text
+from farmd.cli.output import print_note
 from farmd.cli.session import Session, verb
 from farmd.cli.sync import LossOption
 from farmd.config.module.acme_accounts import LETS_ENCRYPT, find_accounts
@@ -35,6 +37,7 @@ from farmd.findings.catalogue.tools import (
     CERTIFICATE_NOT_RENEWED,
 )
 from farmd.findings.catalogue.usage import AUTHENTICATOR_IS_LOCAL, CERTBOT_TOKEN_MISSING
+from farmd.model.plans import ChangePlan, PlanStep, Risk
 from farmd.model.sync import CONSOLE_LINK
 from farmd.operations.progress import is_restarting, retry, run, wait
 from farmd.operations.sync import sync
@@ -67,6 +70,9 @@ def certbot(
     console: Annotated[bool, typer.Option("--console", help="The console shows this certificate, too")] = False,
     accept: LossOption = None,
     yes: Annotated[bool, typer.Option("--yes", help="Add the module certbot without asking")] = False,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Only show the plan. certbot's own --dry-run goes after --")
+    ] = False,
     hook: Annotated[str, typer.Option("--hook", hidden=True)] = "",
 ) -> None:
     """Get a certificate with certbot, for all nodes.
@@ -87,8 +93,14 @@ def certbot(
         raise CERTBOT_MISSING.error()
     arguments = arguments or []
     only_registers = "--agree-tos" in arguments and not any(map(_NAMES_DOMAINS.match, arguments))
-    if _certbot_directory(session) is None:
-        _add_certbot_module(session, yes, is_for_proxy=only_registers)
+    module = None if _certbot_directory(session) else _missing_module(is_for_proxy=only_registers)
+    plan = _plan(module, only_registers=only_registers)
+    if dry_run:
+        session.emit("ChangePlan", to_json(plan), plan_text(plan))
+        return
+    session.agree(lambda: plan)
+    if module is not None:
+        _add_module(session, module, yes=yes)
     if not session.follow(wait(lambda: _certbot_directory(session) is not None, _AGENT_S, what="the sync agent")):
         raise CERTBOT_NOT_SHARED_YET.error()
     folder = _certbot_directory(session)
@@ -163,33 +175,53 @@ def _certbot_directory(session: Session, restart_s: float = 0.0) -> Path | None:
     return next((Path(path["directory"]) for path in paths if path["is_certbots"]), None)
 
 
-def _add_certbot_module(session: Session, yes: bool, *, is_for_proxy: bool = False) -> None:
-    """Add the module that shares certbot's directory and runs its timer, unless a shared path is certbot's already.
+class _CertbotModule(NamedTuple):
+    name: str
+    text: str
 
-    Prints the module.toml, and asks first unless `yes` is set. If it `is_for_proxy`, no reload command is missed.
+
+def _plan(module: _CertbotModule | None, *, only_registers: bool) -> ChangePlan:
+    """Return the plan of the command, which first adds `module` if there is one."""
+    thing = "an ACME account" if only_registers else "a certificate"
+    steps = (PlanStep("certbot", f"certbot gets {thing}"), PlanStep("publish", "All nodes get certbot's files"))
+    if module is None:
+        return ChangePlan(f"Get {thing} for all nodes", steps)
+    add = PlanStep("add-module", f"Add this module as {module.name}")
+    shared = Risk("certbot-shared", "This node's files of certbot take the place of the other nodes' files")
+    return ChangePlan(f"Get {thing} for all nodes", (add, *steps), (shared,), module.text)
+
+
+def _missing_module(*, is_for_proxy: bool) -> _CertbotModule | None:
+    """Return the module that shares certbot's directory and runs its timer; None if a shared path is certbot's.
+
+    If it `is_for_proxy`, no reload command is missed.
     """
-    from farmd.cli.module.install import terminal_operator
     from farmd.config.farm import reader
     from farmd.config.toml_text import tables
-    from farmd.operations.module_add import NewModule, add_module
 
-    config, operator = reader.load(DEFAULT_CONFIG), terminal_operator(session, yes)
+    config = reader.load(DEFAULT_CONFIG)
     if any(shared_path.certbot for shared_path in config.shared):
-        return
+        return None
     installed = [name for name in _TIMERS for folder in _UNITS if Path(folder, name).exists()]
     if not installed:
         raise CERTBOT_TIMER_MISSING.error(timer=" or ".join(_TIMERS))
     taken = {module.name for module in config.modules}  # A module of the same name would be replaced.
     names = chain(["certbot"], (f"certbot{number}" for number in count(2)))
     name = next(candidate for candidate in names if candidate not in taken)
-    say(text := certbot_module(installed[0], config.shared))
+    text = certbot_module(installed[0], config.shared)
     if "reload_command" not in tables(text)["shared"][0] and not (config.proxied or is_for_proxy):
         print_note(f"farmctl: no shared path has a reload_command. Add one with `farmctl module edit {name}`")
-    if not yes:
-        operator.agree("Add this module?", default=True)
+    return _CertbotModule(name, text)
+
+
+def _add_module(session: Session, module: _CertbotModule, *, yes: bool) -> None:
+    from farmd.cli.module.install import terminal_operator
+    from farmd.operations.module_add import NewModule, add_module
+
     with tempfile.TemporaryDirectory(prefix="farmctl-") as folder:
-        Path(folder, "module.toml").write_text(text)
-        session.follow(add_module(session, DEFAULT_CONFIG, NewModule(Path(folder), name), operator))
+        Path(folder, "module.toml").write_text(module.text)
+        new = NewModule(Path(folder), module.name)
+        session.follow(add_module(session, DEFAULT_CONFIG, new, terminal_operator(session, yes)))
 
 
 def _run_hook(session: Session, hook: str) -> None:

@@ -65,9 +65,9 @@ _AcceptCodesOption = Annotated[
 def add_verb(app: typer.Typer, function: Callable[..., None], **listing: Any) -> None:
     """Register `function` as a command of the Typer `app`, with the global options beside its own.
 
-    `listing` is its name and the like, for Typer. A parameter of
-    the function (such as `timeout`) replaces the global option of that name. Everyday commands name `typer` in their
-    annotations without importing it, so this function supplies that name.
+    `listing` is its name and the like, for Typer. A command that `is_change` also gets the options of consent. A
+    parameter of the function replaces the added option of that name, and a verb with its own `dry_run` shows the plan
+    itself. Everyday commands name `typer` in their annotations without importing it, so this function supplies it.
     """
     own_parameters = list(inspect.signature(function, locals={"typer": typer}, eval_str=True).parameters.values())[1:]
     taken = {parameter.name for parameter in own_parameters}

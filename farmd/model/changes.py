@@ -107,7 +107,8 @@ CHANGES = {
     "mirror-cover": _in_farmctl("mirror cover"),
     # Settings, accounts and files
     "configure": _at_once(
-        "POST /v1/configuration", "apply", "rollback", "cluster confirm", "cluster tiebreaker", "module edit"
+        "POST /v1/configuration",
+        *("apply", "rollback", "module edit", "cluster confirm", "cluster tiebreaker", "cluster metrics"),
     ),
     "notify-test": _at_once("POST /v1/stories/test", "debug notify"),
     "certificate": _at_once("POST /v1/certificate", "cluster certificate"),
@@ -139,6 +140,7 @@ CHANGES = {
     "install": _in_farmctl("node install"),
     "uninstall": _in_farmctl("node uninstall"),
     "open-firewall": _in_farmctl("node firewall"),
+    "certbot": _in_farmctl("cluster certbot"),
     "take-over": _in_farmctl("import take-over"),
     "rehearse": _in_farmctl("import rehearse"),
 }
