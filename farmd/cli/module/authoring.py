@@ -24,7 +24,7 @@ from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.revisions import MODULE_EDIT_OVERTAKEN
 from farmd.findings.catalogue.tools import EDITOR_FAILED, EDITOR_MISSING
 from farmd.findings.catalogue.usage import NO_MODULE_FOLDER
-from farmd.operations.module_change import is_managed, put_in_force, refuse_other_edits
+from farmd.operations.module_change import put_in_force, refuse_other_edits
 
 _EDITORS = ("sensible-editor", "nano", "vi")
 
@@ -63,6 +63,7 @@ def edit(
     from farmd.config.module.source import copy_folder
     from farmd.config.safekit.package import USERCONFIG, is_package, load_package, parse_settings
     from farmd.config.text_file import decode_anyhow
+    from farmd.operations.add_plan import is_dry_run, plan_staged
 
     folder = _installed_folder(config, module)
     refuse_other_edits(session, config, module)
@@ -88,9 +89,9 @@ def edit(
         if _read_files(folder) != original_files:
             kept = shutil.move(draft, tempfile.mkdtemp(prefix="farmctl-edit-"))
             raise MODULE_EDIT_OVERTAKEN.error(module=module, kept=kept)
-        if session.consenter is not None and session.consenter.is_dry_run:
+        if is_dry_run(session):
             with store.prepared(config, draft, macros, module, print_module_warning) as staged:
-                _show_plan(session, config, staged)
+                session.agree(lambda: plan_staged(session, config, staged, replaces=False))
         with store.undone_if_refused(config, module):
             store.add(config, draft, macros, module, print_module_warning)
             session.follow(
@@ -130,22 +131,6 @@ def package(
         pack(_installed_folder(config, module), path)
     text = f"{path} is written. On another node: farmctl module add {path.name}"
     session.emit("ModuleFiles", {"path": str(path)}, text)
-
-
-def _show_plan(session: Session, config: Path, staged: Path) -> None:
-    """End a dry run with the plan to put the module in `staged` in the place of the one beside `config`."""
-    from dataclasses import replace
-
-    from farmd.config.farm import reader
-    from farmd.operations.change import patient_client
-    from farmd.revisions import folder
-
-    if not is_managed(config):
-        session.client().reload()
-    files = folder.read(reader.load(config))
-    others = {path: file for path, file in files.modules.items() if path.partition("/")[0] != staged.name}
-    edited = replace(files, modules=others | dict(folder.modules_in(staged.parent)))
-    patient_client(session).change_configuration(farm_toml=edited.farm_toml, modules=edited.encode()["modules"])
 
 
 def _installed_folder(config: Path, module: str) -> Path:

@@ -6,9 +6,11 @@ from dataclasses import replace
 
 import pytest
 
+from farmd.findings.catalogue.sync import SYNC_SOURCE_LOST
 from farmd.sync import turns
 from farmd.sync.deployed import deployed_in
 from farmd.sync.versions import Version
+from tests.raising import raises_kind
 from tests.unit.sync.cluster import SITE, Deploying, assert_equal, refusal
 
 pytestmark = pytest.mark.root
@@ -139,6 +141,10 @@ def test_an_emptied_path_is_erased_whole_if_that_is_accepted(cluster):
     shutil.rmtree(one.site)
     one.site.mkdir()
 
+    for verb in ("compare", "publish"):
+        with raises_kind(SYNC_SOURCE_LOST):
+            one.do(verb)
+    one.do("compare", accept=["empty"])
     one.do(accept=["empty"])
 
     assert list(two.site.iterdir()) == []
