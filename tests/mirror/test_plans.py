@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import json
+import subprocess
 from typing import Any
 
 import pytest
@@ -11,6 +12,7 @@ import pytest
 from farmd.base.errors import FarmError
 from farmd.findings.consent import unanswered_plan
 from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal
+from tests.mirror.support.releases import TODAY, Node, built_tree, in_sync, python
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
@@ -86,3 +88,36 @@ def test_a_dry_run_changes_nothing_and_is_refused_as_the_run_would_be() -> None:
         assert _risks(plan) == ["stale"]
         two.api().order_mirror("m", "promote", {"accept": "stale", "plan": plan["ident"]})
         assert two.status()["role"] == "primary"
+
+
+@pytest.mark.parametrize("is_farmd_upgraded", [True, False])
+def test_the_last_release_takes_an_accepted_loss_and_its_agent_gets_the_guard(tmp_path_factory, is_farmd_upgraded):
+    folder = tmp_path_factory.mktemp("m")  # A socket's path must be short.
+    one, two = (Node(folder / name, built_tree("7227c079")) for name in "12")
+    try:
+        identity = ()
+        for number, node, peer in ((1, one, two), (2, two, one)):
+            places = ("--number", number, "--listen", node.address, "--peer", peer.address, "--no-tls")
+            identity = ("--id", node.do("create", "--directory", node.data, *places, *identity)["mirror"])
+            node.do("start")
+        one.do("promote", "--accept", "first")
+        one.wait(in_sync)
+        one.do("stop")
+        two.wait(lambda status: not status["peer"]["connected"])
+        accepted = ("--accept", "stale", "--accept", "second-primary")
+
+        if is_farmd_upgraded:
+            two.tree = TODAY
+            for options in ((), accepted[:2]):
+                assert json.loads(two.run("promote", *options).stderr)["data"]["accept"] == "second-primary"
+            two.do("promote", *accepted)
+        else:
+            with two._farmd() as api:
+                subprocess.run(
+                    **python(TODAY, "farmd.cli", "--socket", api, "node", "promote", "db", *accepted), check=True
+                )
+        assert two.status()["role"] == "primary"
+    finally:
+        for node in (one, two):
+            node.run("stop", "--force")
+            node.run("remove", "--force")

@@ -180,7 +180,7 @@ def test_without_a_tiebreaker_a_lone_node_starts_again_only_within_the_same_boot
     assert refusal_of(history, primary) is None
     history.world.crash(primary, power=True)
     assert refusal_of(history, primary) == REPLICA_UNCONFIRMED.code
-    assert refusal_of(history, primary, Promote()) is None, "a person may decide"
+    assert refusal_of(history, primary, Promote(is_peer_off=True)) is None, "a person may decide"
 
 
 def test_a_stale_node_that_boots_first_is_told_that_it_is_stale() -> None:
