@@ -281,7 +281,9 @@ def _sentences(
     """
     down = [name for name in diagnosis.named(ServiceState.DOWN) if FaultKey(SERVICE_DOWN.code, service=name) in faults]
     back = sorted(fault.service for fault in over if fault.is_outage and diagnosis.of(fault.service).nodes)
-    sentences = [f"{listed(down)} {'are' if down[1:] else 'is'} down"] if down else []
+    verb = "are" if down[1:] else "is"
+    # Without a quorum, the nodes that are out of sight may serve it.
+    sentences = [f"{listed(down)} {verb if _has_quorum(diagnosis) else 'may be'} down"] if down else []
     if back:
         sentences.append(f"{listed(back)} {'are' if back[1:] else 'is'} served again")
     if not causes and diagnosis.is_healthy:

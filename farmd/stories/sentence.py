@@ -456,6 +456,11 @@ def _lost_nodes_story(draft: Draft, moments: Sequence[Moment], down: Sequence[st
         int(moment.data.get("clients", 0)) for moment in others if moment.kind == EventType.CLIENTS_ANSWERED
     )
     cause = _why_lost(draft, moments)
+    author = draft.ident.rpartition("-")[0]
+    if author in draft.nodes and any(
+        (moment.node, moment.kind) == (author, EventType.LEASE_LOST) for moment in moments
+    ):
+        down = ()  # A node that was cut off could not see who served.
     # A takeover that is under way has a story of its own, which says how it ends.
     last = {
         moment.module: moment.kind

@@ -12,6 +12,7 @@ import socketserver
 import ssl
 import tarfile
 import threading
+import time
 from base64 import b64decode
 from contextlib import suppress
 from urllib.parse import quote
@@ -35,7 +36,7 @@ pytestmark = [pytest.mark.root, pytest.mark.lab, pytest.mark.timeout(900)]
 NODES = ("node1", "node2")
 PASSWORD = "a long enough password"
 MARKER = re.compile(r"secret[_-]of[_-]\w+", re.IGNORECASE)
-QUOTED = {"query", "check", "script", "start", "hook", "agent", "validate", "rejected"}
+QUOTED = {"query", "check", "script", "start", "hook", "agent", "validate", "rejected", "printi", "printe"}
 """The markers that administrators get. They show that each command has run, and that its cause is not lost."""
 
 FARM = """
@@ -76,6 +77,7 @@ arguments = "SECRET_of_pattern"
 action = "none"
 """,
     "broken": 'environment = { PASSWORD = "SECRET_of_start" }\n',
+    "teller": "",
     "job": """
 mode = "light"
 [[hook]]
@@ -87,6 +89,8 @@ SCRIPTS = {
     "shop/bin/look": "echo SECRET_of_script; exit 1",
     "broken/bin/start_both": 'echo "$PASSWORD"; exit 1',
     "broken/bin/stop_both": "true",
+    "teller/bin/start_both": '"$SAFE/safekit" printi SECRET_of_printi; "$SAFE/safekit" printe SECRET_of_printe; exit 1',
+    "teller/bin/stop_both": "true",
     "agent/bin/own": """case $1 in
 meta-data) echo '<resource-agent><parameters><parameter name="url"/></parameters></resource-agent>' ;;
 start) echo "$OCF_RESKEY_url"; exit 1 ;;
@@ -136,12 +140,13 @@ class Cluster:
         values = {
             "module": MODULES,
             "application": ["wiki"],
-            "operation": ["secret"],
+            "operation": ["secret", "patch", "restart", "deploy"],
+            "deployment": ["latest"],
             "name": [*MODULES, "node1", *stories],
             "story": stories,
             "member": ["node2"],
             "node": ["node2"],
-            "errand": ["checkup", "restart"],
+            "errand": ["checkup", "restart", "removal"],
             "path": ["status", "events?limit=1000", "modules/broken/output"],
             "verb": ["start"],
             "what": ["drain?nodes=node2", "restart?modules=broken"],
@@ -197,6 +202,14 @@ def add_markers(cluster, tables):
     (folder / "site/bad").touch()
     cluster.sync_job = api.begin_sync().data["job"]
     cluster.ask(None, "/v1/sessions", "POST", {"name": "SECRET_of_name", "password": "SECRET_of_password"})
+    line = "A=SECRET_of_patch_line; echo SECRET_of_patch_output; test -e " + str(folder / "patched")
+    patch = farmctl(farm, "node1", "patch", "--yes", "--within", "1s", "--", line)
+    assert "SECRET_of_patch_output" in patch.stdout + patch.stderr, patch.stderr
+    cluster.stopped_patch = cluster.ask("monitor", "/v1/status") + cluster.ask("monitor", "/")
+    must(farm, "node1", "patch", "--abort", "--yes")
+    call = {"method": "PUT", "path": "/v1/patch/jobs/1", "body": {"command": "echo SECRET_of_planned"}}
+    tonight = {"at": time.strftime("%H:%M", time.localtime(time.time() + 7200)), "what": "tonight", "calls": [call]}
+    assert cluster.data("admin", "/v1/planned", "POST", tonight)["accepted"]
     cluster.ask("control", "/v1/checkup", "POST")
     cluster.ask("control", "/v1/restarts/broken", "POST", {"force": True})
     farm.wait("a mail has a hidden cause", lambda: any(HIDDEN in mail for mail in cluster.mails), seconds=180)
@@ -254,7 +267,7 @@ def test_an_applications_token_is_refused_on_every_route_but_its_own_uploads(clu
 
     assert len(routes) > 100
     wiki = "/v1/applications/wiki"
-    assert admitted == {f"get {wiki}/upload", f"post {wiki}/deployments", f"get {wiki}/deployments/1"}
+    assert admitted == {f"get {wiki}/upload", f"post {wiki}/deployments", f"get {wiki}/deployments/latest"}
     assert TOKEN_ONLY_DEPLOYS.code in cluster.ask("ci", f"/v1/nodes/node2{wiki.removeprefix('/v1')}/upload?bytes=1")
     for pattern, _, _ in PAGES:
         path = cluster.paths_for(pattern)[0]
@@ -263,6 +276,28 @@ def test_an_applications_token_is_refused_on_every_route_but_its_own_uploads(clu
 
 def test_an_administrator_gets_each_cause(cluster):
     assert QUOTED - cluster.quoted_to_admin() == set()
+
+
+def test_the_role_monitor_reads_no_command_and_no_output_on_any_route_or_page(cluster):
+    routes = json.loads(cluster.ask(None, "/v1/openapi"))["paths"]
+    paths = [path for pattern, methods in routes.items() if "get" in methods for path in cluster.paths_for(pattern)]
+    paths += ["/v1/events?limit=1000", "/v1/testimony?since=0", "/v1/stories?here=1"]
+    paths += [f"/v1/nodes/node2{path.removeprefix('/v1')}" for path in paths]
+    paths += [path for pattern, _, _ in PAGES for path in cluster.paths_for(pattern)]
+    paths += ["/events?find=SECRET_of", "/events?only=failures"]
+    texts = {"while a patch had stopped": cluster.stopped_patch}
+    for path in paths:
+        if not path.startswith("/v1/"):
+            cluster.ask("admin", path)  # The console keeps what it has polled for one visitor.
+        texts[path] = cluster.ask("monitor", quote(path, safe="/?="))
+
+    assert {place: set(MARKER.findall(text)) for place, text in texts.items() if MARKER.search(text)} == {}
+    quoting = ("/v1/status", "/v1/sync/history", "/v1/testimony?since=0", "/v1/nodes/node2/modules/teller")
+    quoting += ("/modules/broken", "/events?only=failures")
+    assert [place for place in quoting if HIDDEN not in texts[place]] == []
+    assert "No events match" in texts["/events?find=SECRET_of"]
+    assert json.loads(texts["/v1/status"])["data"]["planned"]
+    assert json.loads(texts["/v1/errands/checkup"])["data"]["text"]
 
 
 def test_text_from_the_role_control_stays_one_line_of_text(cluster):

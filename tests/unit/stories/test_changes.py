@@ -203,6 +203,7 @@ def test_a_node_without_a_quorum_waits_longer_says_so_and_never_outranks_the_oth
 
     reporter.sees(100, alone)
     assert [text.rpartition(". ")[2] for text in reporter.sent] == ["This is the view of node1, without a quorum"]
+    assert not any(" is down" in text or " are down" in text for text in reporter.sent)
     assert reporter.told.rank < majority.told.rank
 
 

@@ -164,6 +164,15 @@ def lost(*numbers: int, cut: int = 0, drained: bool = False) -> list[EventData]:
     ]
 
 
+def test_a_node_that_was_cut_off_tells_of_no_outage_that_it_could_not_see() -> None:
+    book, moments = hear("node2", lost(0, cut=0))
+    (draft,) = book.drafts
+    moments += moments_of("node1", [event(5, 900, "lease.lost")], NAMES)
+
+    assert compose(draft, moments, ["shop"]).needs_help
+    assert "shop" not in compose(replace(draft, ident="node1-5"), moments, ["shop"]).text
+
+
 @pytest.mark.parametrize(
     ("confession", "why"),
     [
