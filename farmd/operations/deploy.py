@@ -129,6 +129,8 @@ def release_plan(status: FarmStatus, order: ReleaseOrder, subject: str, nodes: S
         steps.append(PlanStep("switch", f"{node} lets its requests end, switches, and must pass its checks", node))
     steps.append(PlanStep("publish", "The release becomes the next version. After a failure, all nodes go back"))
     risks = [Risk(code, text, Needs.NOTHING) for code, text in _ACCEPTED.items() if code in (order.accept or ())]
+    if order.action == "rollback":
+        risks.append(Risk("rolled-back", "Clients get an earlier release again. No migration is undone"))
     risks += away_risks(status, nodes, "A node gets no clients until it has fetched the release")
     risks += last_node_risks(nodes, force=order.force)
     version = f" to version {order.version}" if order.version else ""
