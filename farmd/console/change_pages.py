@@ -1,16 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Builds the pages that prepare a change: a command's question, a new module or VIP, and the editor."""
+"""Builds the pages that prepare a change: a new module or VIP, and the editor."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import suppress
 from typing import Any
 from urllib.parse import quote
 
 from farmd.base.errors import FarmError
 from farmd.base.phrases import with_node_name
-from farmd.console.commands import CommandQuestion, build_question, with_prediction
+from farmd.console import gate
 from farmd.console.page import MakePage, Page, PageAddress, get_from_all
 from farmd.console.seen import Seen
 from farmd.console.texts import say
@@ -18,27 +17,15 @@ from farmd.console.views import add
 from farmd.console.views.editor import validation_errors
 from farmd.console.visit import ClusterPoller, Visit
 from farmd.findings.catalogue.console import (
-    MODULE_NAME_TAKEN,
     NO_MODULE_TO_EDIT,
     NO_SUCH_TEMPLATE,
 )
+from farmd.findings.orders import ChangeOrder
 from farmd.model.answers import PlanData
 from farmd.model.runtime.callers import AccessRole
 
-
-async def command_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
-    """Build the page that asks for confirmation before a command."""
-    seen = await poller.poll(visit)
-    asked = await with_preview(visit, seen, build_question(seen, wanted.path["what"], wanted.query))
-    return Page("command.html", asked.title, seen, values={"question": asked, "loss": ""})
-
-
-async def with_preview(visit: Visit, seen: Seen, asked: CommandQuestion) -> CommandQuestion:
-    """Return the question `asked` with the nodes' shares before and after; unchanged if farmd cannot predict them."""
-    if asked.preview is not None:
-        with suppress(FarmError):
-            return with_prediction(seen, asked, asked.preview, (await visit.get(asked.preview.path)).data)
-    return asked
+_TRY_S = 120
+"""How long a changed configuration lasts unless somebody confirms it."""
 
 
 async def add_vip_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
@@ -74,31 +61,32 @@ async def add_module_page(poller: ClusterPoller, visit: Visit, wanted: PageAddre
     if "vip" in asked:
         try:
             name = given.get("name", "").strip() or ready
-            if name in seen.module_names():
-                raise MODULE_NAME_TAKEN.error(module=name)
             path = f"{seen.api(node)}/catalogue/{quote(ready, safe='')}"
-            plan = (await visit.command("POST", path, asked)).data
-            plan["notes"] = [with_node_name(node, note) for note in plan["notes"]]
-            return plan_page(seen, name, plan, data_on=node if values["mode"] == "mirror" else "")
+            draft = (await visit.command("POST", path, asked)).data
+            draft["notes"] = [with_node_name(node, note) for note in draft["notes"]]
+            order = new_module_order(name, draft["text"], data_on=node if values["mode"] == "mirror" else "")
+            return draft_page(seen, draft, await gate.offer_of(visit, seen, on_trial(order)))
         except FarmError as error:
             values["failure"] = add.with_field_names(error)
     return Page("add-module-where.html", say("add.title"), seen, values=values)
 
 
-def plan_page(seen: Seen, name: str, plan: PlanData, failure: FarmError | None = None, *, data_on: str) -> Page:
-    """Build the page on which the user reviews and edits the `plan` for the new module `name`.
+def new_module_order(name: str, text: str, *, data_on: str) -> ChangeOrder:
+    """Return the order to add the module `name` with the module.toml `text`. A mirror begins with `data_on`'s files."""
+    data = {"data_of": name, "data_on": data_on} if data_on else {}
+    return ChangeOrder("configure", {"module": name, "module_toml": text, **data})
 
-    `failure` is the error of an earlier attempt, which the page shows. `data_on` is the node that has the module's
-    data; "" if there is none.
-    """
-    values: dict[str, Any] = {
-        "name": name,
-        "plan": plan,
-        "forecast": add.forecast(plan),
-        "failure": failure,
-        "data_on": data_on,
-    }
-    values["validation_errors"] = validation_errors(failure, plan["text"], name) if failure else []
+
+def on_trial(order: ChangeOrder) -> ChangeOrder:
+    """Return the `order` for a change of settings, so that farmd undoes it unless somebody keeps it."""
+    return order.with_fields({"confirm_s": _TRY_S})
+
+
+def draft_page(seen: Seen, draft: PlanData, offer: gate.Offer) -> Page:
+    """Build the page on which the user edits the `draft` of a new module, and agrees to the plan in `offer`."""
+    name = offer.order.fields["module"]
+    values: dict[str, Any] = {"name": name, "draft": draft, "forecast": add.forecast(draft), "offer": offer}
+    values["validation_errors"] = validation_errors(offer.failure, draft["text"], name) if offer.failure else []
     return Page("add-module-plan.html", say("add.title"), seen, values=values)
 
 
@@ -115,12 +103,10 @@ async def configuration_page(poller: ClusterPoller, visit: Visit, wanted: PageAd
         "modules": list(modules),
         "text": modules[module] if module else current["farm_toml"],
         "revisions": (await visit.get("/v1/configuration/revisions")).data["revisions"],
-        "difference": [],
-        "prices": [],
+        "offer": None,
         "theirs": [],
         "looked_at": await _revision(visit, wanted.query.get("revision", "")),
         "validation_errors": [],
-        "change_summary": "",
     }
     return Page("configuration.html", say("config.title"), await poller.poll(visit), "configuration", values)
 
@@ -131,7 +117,6 @@ async def _revision(visit: Visit, number: str) -> Mapping[str, Any] | None:
 
 
 CHANGE_PAGES: tuple[tuple[str, MakePage, AccessRole], ...] = (
-    ("/order/{what}", command_page, AccessRole.CONTROL),
     ("/add/vip", add_vip_page, AccessRole.ADMIN),
     ("/add/module", add_module_page, AccessRole.ADMIN),
     ("/configuration", configuration_page, AccessRole.ADMIN),

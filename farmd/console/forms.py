@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Handles the forms of the console that change something."""
+"""Handles the forms of the console that change something. Each change goes through `gate`."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import hashlib
 from base64 import b64decode, b64encode
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
 from urllib.parse import quote
@@ -16,15 +17,19 @@ from starlette.responses import RedirectResponse, Response
 
 from farmd.base.clock import utc_text
 from farmd.base.errors import ConfigError, FarmError
-from farmd.console.change_pages import plan_page, with_preview
-from farmd.console.commands import Call, build_question, loss_of, scheduled_call
+from farmd.client import Answer
+from farmd.console import gate
+from farmd.console.change_pages import draft_page, new_module_order, on_trial
+from farmd.console.order_pages import offer_page, operation_href, order_of
 from farmd.console.page import Page
 from farmd.console.renderer import Renderer
+from farmd.console.seen import Seen
 from farmd.console.texts import moment, say
 from farmd.console.views import add
 from farmd.console.views.add_vip import with_ports
 from farmd.console.views.editor import validation_errors
-from farmd.console.views.replicas import replica_pair
+from farmd.console.views.overview import node_href
+from farmd.console.views.question import back_of
 from farmd.console.visit import (
     HEADERS,
     AsksFarmd,
@@ -34,18 +39,16 @@ from farmd.console.visit import (
     is_same_origin,
     visit_of,
 )
-from farmd.findings.catalogue.accounts import ACCOUNT_EXISTS
 from farmd.findings.catalogue.console import CROSS_SITE_REQUEST, SIGNED_OUT
+from farmd.findings.consent import unanswered_plan
 from farmd.findings.finding import reworded
+from farmd.findings.orders import ChangeOrder
 from farmd.model.answers import PlanData
 
 _PIECE = 512 << 10
 """The size in bytes of the pieces in which an uploaded package is sent on to farmd."""
-_CONFIGURATION = "/v1/configuration"
 _PACKAGE = 700 << 10
 """The size limit of an uploaded module, which is farmd's limit for all modules together."""
-_TRY_S = 120
-"""How long a changed configuration lasts unless somebody confirms it."""
 
 
 class Forms:
@@ -61,7 +64,9 @@ class Forms:
             "/add/package": self._add_package,
             "/users": self._set_user,
             "/configuration": self._configure,
-            "/order/{what}": self._command,
+            "/order/{change}": self._order,
+            "/operations/{ident}": self._steer,
+            "/nodes/{name}/doctor": self._run_doctor,
             "/support": self._support,
             "/upgrade": self._upgrade,
         }
@@ -85,80 +90,100 @@ class Forms:
             raise SIGNED_OUT.error()
         return visit
 
-    async def _command(self, request: Request) -> Response:
-        """Handle `POST /order/{what}`: send the API calls of a command that the user confirmed, and redirect.
-
-        If the form asks for "later" and the command allows it, the calls are scheduled instead. If farmd refuses a
-        call, the confirmation page is shown again with the error and status 409.
-        """
+    async def _order(self, request: Request) -> Response:
+        """Handle the form of any change: show its plan, or send it with the consent to that plan."""
         visit, form = await self._visit_and_form(request)
         seen = await self._renderer.poller.poll(visit)
-        asked = build_question(seen, str(request.path_params["what"]), dict(request.query_params) | form)
-        later = asked.can_wait and "later" in form
+        order = order_of(seen, request.path_params["change"], request.query_params, form)
+        order = order.with_fields(dict.fromkeys(form.get("anyway", "").split(), True))
+        outcome = await gate.submit(visit, seen, order, form)
+        if isinstance(outcome, gate.Offer):
+            return self._renderer.render(await offer_page(visit, seen, outcome), visit, _status_of(outcome))
+        return RedirectResponse("/", 303) if "later" in form else await self._show_result(visit, seen, order, outcome)
+
+    async def _show_result(self, visit: Visit, seen: Seen, order: ChangeOrder, answer: Answer[Any]) -> Response:
+        """Lead to the page that shows what `order` has done. A token in the `answer` is shown at once, and only now."""
+        if order.row.kind:
+            return RedirectResponse(operation_href(answer.data["record"]["ident"]), 303)
+        if order.change == "invite":
+            until = datetime.now(UTC) + timedelta(seconds=answer.data["valid_s"])
+            page = await self._renderer.build(visit, "/add/server", {})
+            return self._renderer.render(page, visit, invitation=answer.data, until=moment(utc_text(until)))
+        if order.change == "set-user" and answer.data["token"]:
+            page = await self._renderer.build(visit, "/users", {})
+            return self._renderer.render(page, visit, token=answer.data["token"])
+        return RedirectResponse(back_of(seen, order), 303)
+
+    async def _ask_consent(self, visit: Visit, seen: Seen, offer: gate.Offer) -> Response:
+        """Show the page of the order that another form has put together."""
+        page = await offer_page(visit, seen, offer, f"/order/{offer.order.change}")
+        return self._renderer.render(page, visit, _status_of(offer))
+
+    async def _steer(self, request: Request) -> Response:
+        """Resume or abort an operation."""
+        visit, form = await self._visit_and_form(request)
+        href = operation_href(request.path_params["ident"])
         try:
-            for call in (scheduled_call(asked.title, asked.calls, form.get("at", "")),) if later else asked.calls:
-                forced: dict[str, Any] = {"force": True} if asked.can_force and "force" in form and not later else {}
-                if asked.may_lose and "accept" in form:
-                    forced["accept"] = form["accept"]
-                await visit.command(call.method, call.path, {**call.body, **forced})
+            await visit.command("POST", f"/v1{href}/{quote(form.get('do', ''), safe='')}", {})
         except FarmError as error:
-            loss, refusal = loss_of(error, replica_pair(seen, asked.may_lose)) if asked.may_lose else ("", error)
-            page = Page("command.html", asked.title, seen)
-            return self._renderer.render(
-                page, visit, 409, question=await with_preview(visit, seen, asked), failure=refusal, loss=loss
-            )
-        return RedirectResponse("/" if later else asked.back, 303)
+            return self._renderer.render(await self._renderer.build(visit, href, {}), visit, 409, failure=error)
+        return RedirectResponse(href, 303)
+
+    async def _run_doctor(self, request: Request) -> Response:
+        """Have a node examine itself, which changes nothing."""
+        visit, _ = await self._visit_and_form(request)
+        seen, node = await self._renderer.poller.poll(visit), request.path_params["name"]
+        await visit.command("POST", f"{seen.api(node)}/checkup", {})
+        return RedirectResponse(f"{node_href(node)}/doctor", 303)
 
     async def _invite(self, request: Request) -> Response:
         """Handle the form that invites a node: create a token, and show the command to join with."""
-        visit, _ = await self._visit_and_form(request)
-        invitation = (await visit.command("POST", "/v1/invitations", {})).data
-        page = Page("join.html", say("join.title"), await self._renderer.poller.poll(visit))
-        until = datetime.now(UTC) + timedelta(seconds=invitation["valid_s"])
-        return self._renderer.render(page, visit, invitation=invitation, until=moment(utc_text(until)))
+        visit, form = await self._visit_and_form(request)
+        seen, order = await self._renderer.poller.poll(visit), ChangeOrder("invite")
+        outcome = await gate.submit(visit, seen, order, form)
+        if isinstance(outcome, gate.Offer):
+            page = await self._renderer.build(visit, "/add/server", {})
+            return self._renderer.render(page, visit, _status_of(outcome), offer=outcome)
+        return await self._show_result(visit, seen, order, outcome)
 
     async def _add_vip(self, request: Request) -> Response:
-        """Handle the form for a new VIP: show the editor with the new tables in farm.toml, validated but not yet
-        applied.
-        """
+        """Handle the form for a new VIP: show the editor with the new tables in farm.toml, and their plan."""
         visit, form = await self._visit_and_form(request)
         page = await self._renderer.build(visit, "/configuration", {})
-        asking = await self._renderer.build(visit, "/add/vip", form)
         taken = {*page.seen.status["groups"], *(rule["name"] for rule in page.seen.status["rules"])}
         try:
             text = with_ports(page.values["text"], form.get("vip", ""), form.get("ports", ""), taken)
-            comparison = (await visit.command("POST", f"{_CONFIGURATION}/difference", {"farm_toml": text})).data
+            edit = ChangeOrder("configure", {"based_on": page.values["current"]["number"], "farm_toml": text})
+            offer = await gate.offer_of(visit, page.seen, on_trial(edit))
+            if offer.failure is not None:
+                raise offer.failure
         except FarmError as error:
             if isinstance(error, ConfigError):  # Its line is one that this person has never seen.
                 error = reworded(error, subject=form.get("vip", ""))
-            return self._renderer.render(asking, visit, 409, failure=error)
-        return self._renderer.render(page, visit, text=text, **_comparison_values(comparison))
+            return self._renderer.render(await self._renderer.build(visit, "/add/vip", form), visit, 409, failure=error)
+        return self._renderer.render(page, visit, text=text, offer=offer)
 
     async def _add_module(self, request: Request) -> Response:
-        """Handle the form that adds a module to all nodes, now or at a later time.
+        """Handle the form that adds a module to all nodes. It is removed again unless somebody confirms the change.
 
-        A module that is added now is removed again unless somebody confirms the change.
+        Nobody would confirm it at night, so adding it later is another order, with a page of its own.
         """
         visit, form = await self._visit_and_form(request)
         seen = await self._renderer.poller.poll(visit)
         text = form.get("text", "").replace("\r\n", "\n")
-        body, later = {"module": form.get("name", ""), "module_toml": text}, "later" in form
-        # The server stops it for the new mirror, and nobody else would say whose files that begins with.
-        data_on = form.get("data_on", "")
-        change = body | ({"data_of": body["module"], "data_on": data_on} if data_on else {})
-        try:
-            if later:
-                await visit.command("POST", "/v1/configuration/difference", body)
-                call = scheduled_call(
-                    say("add.later", name=body["module"]), [Call("POST", _CONFIGURATION, change)], form.get("at", "")
-                )
-            else:
-                call = Call("POST", _CONFIGURATION, {**change, "confirm_s": _TRY_S})
-            await visit.command(call.method, call.path, call.body)
-        except FarmError as error:
-            plan = PlanData(text=text, notes=[])
-            return self._renderer.render(plan_page(seen, body["module"], plan, error, data_on=data_on), visit, 409)
-        return RedirectResponse("/" if later else "/configuration", 303)
+        order = new_module_order(form.get("name", ""), text, data_on=form.get("data_on", ""))
+        if "later" in form:
+            offer = await gate.offer_again(visit, seen, order, form)
+            if offer.plan is not None:
+                return await self._ask_consent(visit, seen, replace(offer, at="02:00"))
+        elif form.get("do") == "add":
+            outcome = await gate.submit(visit, seen, on_trial(order), form)
+            if not isinstance(outcome, gate.Offer):
+                return RedirectResponse("/configuration", 303)
+            offer = outcome
+        else:
+            offer = await gate.offer_again(visit, seen, on_trial(order), form)
+        return self._renderer.render(draft_page(seen, PlanData(text=text, notes=[]), offer), visit, _status_of(offer))
 
     async def _add_package(self, request: Request) -> Response:
         """Handle an uploaded module package: first show what it would do, with its macros as fields, and then add it.
@@ -175,13 +200,17 @@ class Forms:
         seen = await self._renderer.poller.poll(visit)
         node, body = form.get("node", seen.asked), add.package_request(form)
         review = (await visit.command("POST", f"{seen.api(node)}/packages", body)).data
-        page = Page("add-package.html", say("add.title"), seen, values={"form": form, "review": review})
-        if form.get("do") != "add" or review["problem"]:
+        page = Page("add-package.html", say("add.title"), seen, values={"form": form, "review": review, "offer": None})
+        if review["problem"]:
             return self._renderer.render(page, visit)
-        try:
-            await visit.command("POST", f"{seen.api(node)}/configuration", {**body, "confirm_s": _TRY_S})
-        except FarmError as error:
-            return self._renderer.render(page, visit, 409, failure=error)
+        # The next form has the macros' defaults as fields, and must make the same order.
+        order = on_trial(ChangeOrder("configure", body | {"macros": review["macros"] | body["macros"]}, node))
+        if form.get("do") == "add":
+            outcome = await gate.submit(visit, seen, order, form)
+        else:
+            outcome = await gate.offer_again(visit, seen, order, form)
+        if isinstance(outcome, gate.Offer):
+            return self._renderer.render(page, visit, _status_of(outcome), offer=outcome)
         return RedirectResponse("/configuration", 303)
 
     async def _support(self, request: Request) -> Response:
@@ -192,7 +221,7 @@ class Forms:
         return Response(b64decode(archive["file"]), media_type="application/gzip", headers=headers)
 
     async def _upgrade(self, request: Request) -> Response:
-        """Handle an uploaded farmd package: pass it to farmd, which installs it on all nodes, one after the other."""
+        """Handle an uploaded farmd package: pass it to farmd, and show the plan to install it on all nodes."""
         visit = await self._require_visit(request)
         digest, offset = hashlib.sha256(), 0
         async for piece in FormFile(request).pieces(_PIECE):
@@ -200,67 +229,57 @@ class Forms:
             await visit.command("POST", "/v1/upgrade/package", {"offset": offset, "data": data})
             digest.update(piece)
             offset += len(piece)
-        await visit.command("POST", "/v1/upgrade", {"sha256": digest.hexdigest(), "everywhere": True})
-        return RedirectResponse("/upgrade", 303)
+        seen = await self._renderer.poller.poll(visit)
+        # Only this node has the package, also if the page goes on at another.
+        order = ChangeOrder("upgrade-uploaded", {"sha256": digest.hexdigest(), "everywhere": True}, seen.asked)
+        return await self._ask_consent(visit, seen, await gate.offer_of(visit, seen, order))
 
     async def _set_user(self, request: Request) -> Response:
-        """Handle the form that adds or changes an account. A new API token is shown on the answering page."""
+        """Handle the form that adds or changes an account: show the plan, or the form again with the refusal."""
         visit, form = await self._visit_and_form(request)
         page = await self._renderer.build(visit, "/users", request.query_params)
-        name, values = form.get("name", "").strip(), page.values
-        body: dict[str, Any] = {key: form[key] for key in ("role", "password") if form.get(key)}
-        if "token" in form:
-            body["token"] = True
-        try:
-            if not values["changes"] and name in {account["name"] for account in values["users"]}:
-                raise ACCOUNT_EXISTS.error(name=name)
-            saved_account = (await visit.command("PUT", f"/v1/users/{quote(name, safe='')}", body)).data
-        except FarmError as error:
-            return self._renderer.render(page, visit, 409, failure=error, given=form)
-        return (
-            self._renderer.render(page, visit, token=saved_account["token"])
-            if saved_account["token"]
-            else RedirectResponse("/users", 303)
-        )
+        fields: dict[str, Any] = {"user": form.get("name", "").strip()}
+        fields |= {key: form[key] for key in ("role", "password") if form.get(key)}
+        fields |= {"token": True} if "token" in form else {}
+        offer = await gate.offer_of(visit, page.seen, ChangeOrder("set-user", fields))
+        if offer.plan is None:
+            return self._renderer.render(page, visit, 409, failure=offer.failure, given=form)
+        return await self._ask_consent(visit, page.seen, offer)
 
     async def _configure(self, request: Request) -> Response:
-        """Handle the editor's form: check the typed configuration, apply it until confirmed, confirm it, or roll it
-        back.
-        """
+        """Handle the editor's form: show the plan of the typed text, or apply it until somebody confirms it."""
         visit, form = await self._visit_and_form(request)
         module = request.query_params.get("module", "")
         page = await self._renderer.build(visit, "/configuration", {"module": module})
-        # Browsers send CRLF line ends.
-        text = form.get("text", "").replace("\r\n", "\n")
-        shown: dict[str, Any] = {"text": text} if text else {}
+        now = page.values["current"]["number"]
         # The revision that this user saw. If somebody else was faster, the user gets the newest one and may go on.
-        base = {"based_on": int(form["revision"])} if form.get("revision", "").isdecimal() else {}
+        based_on = int(form["revision"]) if form.get("revision", "").isdecimal() else now
+        order = ChangeOrder("configure", {"based_on": based_on})
+        if form.get("do") in ("confirm", "back"):
+            verdict = {"confirm": True} if form["do"] == "confirm" else {"revision": max(0, now - 1)}
+            return await self._keep_or_put_back(visit, page.seen, order.with_fields(verdict))
+        text = form.get("text", "").replace("\r\n", "\n")  # Browsers send CRLF line ends.
+        order = on_trial(order.with_fields({"module": module, "module_toml": text} if module else {"farm_toml": text}))
+        if form.get("do") == "try":
+            outcome = await gate.submit(visit, page.seen, order, form)
+        else:
+            outcome = await gate.offer_again(visit, page.seen, order, form)
+        if not isinstance(outcome, gate.Offer):
+            return RedirectResponse("/configuration", 303)
+        values: dict[str, Any] = {"text": text, "offer": outcome, "failure": outcome.failure}
+        if outcome.failure is not None:
+            values["theirs"] = await self._changed_since(visit, based_on, now)
+            values["validation_errors"] = validation_errors(outcome.failure, text, module)
+        return self._renderer.render(page, visit, _status_of(outcome), **values)
+
+    async def _keep_or_put_back(self, visit: Visit, seen: Seen, order: ChangeOrder) -> Response:
+        """Send the `order` that ends a trial. Time runs, so its plan is shown only if farmd asks for consent."""
         try:
-            action = form.get("do", "check")
-            if action in ("confirm", "back"):
-                before = max(0, page.values["current"]["number"] - 1)
-                body = {"confirm": True} if action == "confirm" else {"revision": before}
-                await visit.command("POST", "/v1/configuration", base | body)
-                return RedirectResponse("/configuration", 303)
-            path = "/v1/configuration" + ("/difference" if action == "check" else "")
-            changed = {"module": module, "module_toml": text} if module else {"farm_toml": text}
-            body = base | changed | ({"confirm_s": _TRY_S} if action == "try" else {})
-            comparison = (await visit.command("POST", path, body)).data
-            if action == "try":
-                return RedirectResponse("/configuration", 303)
-            return self._renderer.render(page, visit, **shown, **_comparison_values(comparison))
+            await gate.send(visit, seen, order, {})
         except FarmError as error:
-            now = page.values["current"]["number"]
-            theirs = await self._changed_since(visit, base.get("based_on", now), now)
-            return self._renderer.render(
-                page,
-                visit,
-                409,
-                **shown,
-                failure=error,
-                theirs=theirs,
-                validation_errors=validation_errors(error, text, module),
-            )
+            failure = None if unanswered_plan(error) else error
+            return await self._ask_consent(visit, seen, await gate.offer_again(visit, seen, order, {}, failure))
+        return RedirectResponse("/configuration", 303)
 
     async def _changed_since(self, visit: Visit, seen: int, now: int) -> list[str]:
         """Return the changes of the configuration after revision `seen` up to `now`, as lines of `diff -u`.
@@ -274,13 +293,5 @@ class Forms:
         return lines
 
 
-def _comparison_values(comparison: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the editor's template values for farmd's `comparison` of a change: its text, diff and warnings."""
-    diff = comparison.get(
-        "diff", comparison["difference"]
-    )  # In release 80bd2e1d the warnings are a part of `difference`.
-    return {
-        "change_summary": comparison["text"],
-        "difference": diff.splitlines(),
-        "prices": comparison.get("warnings", []),
-    }
+def _status_of(offer: gate.Offer) -> int:
+    return 200 if offer.failure is None else 409

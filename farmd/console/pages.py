@@ -10,8 +10,9 @@ from urllib.parse import quote, urlencode
 
 from farmd.base.errors import FarmError
 from farmd.base.terminal import printable
+from farmd.console import gate
 from farmd.console.change_pages import CHANGE_PAGES
-from farmd.console.commands import is_stopped
+from farmd.console.order_pages import ORDER_PAGES
 from farmd.console.page import MakePage, Page, PageAddress, get_from_all
 from farmd.console.seen import Seen
 from farmd.console.texts import moment, say
@@ -31,6 +32,7 @@ from farmd.findings.catalogue.console import (
     NO_PAGE_OF_NODE,
     NO_PAGE_OF_SERVICE,
 )
+from farmd.findings.orders import ChangeOrder
 from farmd.model.reach import clients_text
 from farmd.model.runtime.callers import AccessRole
 from farmd.model.storydata import StoryData
@@ -117,7 +119,8 @@ async def service_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress)
             if reach["module"] == name
         ],
         "in_sync": replicas is not None and replicas.in_sync,
-        "is_stopped": is_stopped(seen, name),
+        "primary": replicas.primary if replicas else "",
+        "held": servicepage.held_deletions(seen, shown_service),
         "compared": None if replicas is None else comparison(replicas),
         "takeovers": servicepage.takeovers(seen, shown_service),
         "rehearsals": servicepage.rehearsals(seen, shown_service),
@@ -214,7 +217,9 @@ async def story_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -
 
 async def join_page(poller: ClusterPoller, visit: Visit, _: PageAddress) -> Page:
     """Build the page that explains how to add a node."""
-    return Page("join.html", say("join.title"), await poller.poll(visit), values={"invitation": None})
+    seen = await poller.poll(visit)
+    values = {"invitation": None, "offer": await gate.offer_of(visit, seen, ChangeOrder("invite"))}
+    return Page("join.html", say("join.title"), seen, values=values)
 
 
 async def users_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
@@ -242,15 +247,11 @@ async def upgrade_page(poller: ClusterPoller, visit: Visit, _: PageAddress) -> P
     return Page("upgrade.html", say("upgrade.title"), seen, values=values)
 
 
-async def operation_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
-    """Build the page that shows the progress of a long operation on a node.
-
-    Every role may see it: while the cluster's keys change, nobody counts as an administrator.
-    """
-    seen, name, node = await poller.poll(visit), wanted.path["errand"], wanted.path["name"]
-    text = (await visit.get(f"{seen.api(node)}/errands/{quote(name, safe='')}", within_s=_WATCHED_S)).data["text"]
-    values = {"operation": name, "node": node, "text": text}
-    return Page("operation.html", say(f"operation.{name}", node=node), seen, values=values)
+async def doctor_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
+    """Build the page that shows what the doctor has last found on a node."""
+    seen, node = await poller.poll(visit), wanted.path["name"]
+    text = (await visit.get(f"{seen.api(node)}/errands/checkup", within_s=_WATCHED_S)).data["text"]
+    return Page("doctor.html", say("doctor.title", node=node), seen, values={"text": text})
 
 
 PAGES: tuple[tuple[str, MakePage, AccessRole], ...] = (
@@ -265,7 +266,8 @@ PAGES: tuple[tuple[str, MakePage, AccessRole], ...] = (
     ("/add/server", join_page, AccessRole.ADMIN),
     ("/users", users_page, AccessRole.ADMIN),
     ("/upgrade", upgrade_page, AccessRole.ADMIN),
-    ("/nodes/{name}/errands/{errand}", operation_page, AccessRole.MONITOR),
+    ("/nodes/{name}/doctor", doctor_page, AccessRole.MONITOR),
     *CHANGE_PAGES,
+    *ORDER_PAGES,
 )
 """Each page's path, the function that builds it, and the least role that may see it."""

@@ -16,8 +16,8 @@ from starlette.responses import HTMLResponse
 from starlette.routing import compile_path
 
 from farmd import __version__
-from farmd.console.commands import FOR_ADMINS
 from farmd.console.markup import ProseTemplate, manual_href
+from farmd.console.orders import order_href
 from farmd.console.page import Page, PageAddress
 from farmd.console.pages import PAGES
 from farmd.console.texts import count, ended, moment, say
@@ -58,8 +58,6 @@ class Renderer:
     def _required_role(self, path: str) -> AccessRole:
         """Return the least role that may open the page at `path`; admin for an unknown path."""
         path = path.partition("?")[0]
-        if path.removeprefix("/order/") in FOR_ADMINS:
-            return AccessRole.ADMIN
         roles = (least for pattern, _, least in self._pages if pattern.match(path))
         return next(roles, AccessRole.ADMIN)
 
@@ -110,6 +108,7 @@ def _templates() -> Environment:
         say=say, moment=moment, count=count, quote=lambda text: quote(text, safe=""), assets=digest[:12]
     )
     templates.globals["manual_href"] = manual_href
+    templates.globals["order_href"] = order_href
     templates.globals["zone"] = lambda: time.strftime("%Z")
     templates.template_class = ProseTemplate
     templates.filters["ended"] = ended

@@ -115,6 +115,9 @@ CHANGES = {
     "set-user": _at_once("PUT /v1/users/{user}", "user add", "user password", "user role", "user token"),
     "remove-user": _at_once("DELETE /v1/users/{user}", "user remove"),
     "sync": _at_once("POST /v1/sync", "sync publish", "sync discard", "rollback"),
+    # The console's plans for the night. The plan of the first is that of the change in its order
+    "schedule": _at_once("POST /v1/planned"),
+    "unschedule": _at_once("DELETE /v1/planned/{command}"),
     # Planned work
     "deploy": _planned("deploy", "deploy", "rollback"),
     "deploy-application": _planned("application", "deploy", "rollback"),

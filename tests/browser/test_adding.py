@@ -23,8 +23,11 @@ port = 80
 tcp = "127.0.0.1:80"
 """
 # The page may go on at another server while farmd starts anew, so nobody waits for the answer there.
-_ADD = """text => {
+_ADD = """async text => {
     const body = new URLSearchParams({name: 'shop', text});
+    const page = await (await fetch('/add/module', {method: 'POST', body})).text();
+    body.set('plan', new DOMParser().parseFromString(page, 'text/html').querySelector('[name=plan]').value);
+    body.set('do', 'add');
     fetch('/add/module', {method: 'POST', keepalive: true, body});
 }"""
 
@@ -58,12 +61,6 @@ def test_an_administrator_adds_a_module_on_all_servers_and_stops_it_on_one(farm:
     person.go("/modules/shop")
     person.page.locator("header .menu summary", has_text="More").click()
     person.page.get_by_role("link", name="Remove it").click()
-    person.page.get_by_role("button", name="Stop everywhere").click()
-    person.reads("Nobody serves it", seconds=60)
-    remove = person.page.locator('a[href^="/order/remove-module"]')
-    remove.wait_for(state="attached", timeout=60_000)  # It has ended everywhere. An open menu does not change.
-    person.page.locator("header .menu summary", has_text="More").click()
-    remove.click()
     person.page.get_by_role("button", name="Remove").click()
     farm.wait("nobody has it", lambda: not any(farm.status(node).get("modules") for node in nodes), seconds=60)
     person.close()

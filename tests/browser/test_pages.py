@@ -22,14 +22,14 @@ PAGES = (
     "/nodes/node1",
     "/rules/default",
     "/rules/default?client=10.77.0.201",
-    "/order/drain?node=node2",
-    "/order/weight?node=node2",
+    "/order/drain?member=node2",
+    "/order/weight?member=node2",
     "/add/server",
     "/add/module",
     "/add/vip",
     "/users",
     "/configuration",
-    "/nodes/node1/errands/checkup",
+    "/nodes/node1/doctor",
     "/nodes/nobody",
     "/upgrade",
     "/login",
@@ -44,10 +44,9 @@ def _answers(person: Person, package: Path) -> Iterator[str]:
     person.reads("The line works once")
     yield "an invitation"
     person.go("/users")
-    page.get_by_label("Name").last.fill(
-        package.parent.name
-    )  # Another one each time: farmd refuses a name that is there.
+    page.get_by_label("Name").last.fill(package.parent.name)
     page.get_by_role("button", name="Make its token").click()
+    page.get_by_role("button", name="Save").click()
     person.reads("This token is shown only now")
     yield "a token"
     person.go("/configuration")

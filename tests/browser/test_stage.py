@@ -31,11 +31,11 @@ PAGES = (
     "/modules/nfs/output/node3",
     "/stories/1",
     "/nodes/node1",
-    "/order/third-vote",
-    "/order/compare?modules=nfs",
-    "/order/remove-node?node=node3",
-    "/order/unplan?node=node2&id=1&what=Drain",
-    "/order/drain?node=node3",
+    "/order/configure?third_vote=",
+    "/order/mirror-verify?name=nfs",
+    "/order/remove-node?node:=%22node3%22",
+    "/operations/1",
+    "/order/drain?member=node3",
     "/add/module",
     "/add/module?ready=mariadb&node=node3",
     "/add/module?ready=mariadb&node=node3&vip=192.0.2.9&with=node4&directories=/srv",
@@ -73,14 +73,13 @@ def test_a_refusal_and_the_last_of_64_servers_are_for_everybody(tmp_path: Path, 
     found: dict[str, list[str]] = {}
     context = chromium.new_context(viewport={"width": 390, "height": 800})
     page = context.new_page()
-    for site, path in ((alone, "/"), (refused, "/order/prim?modules=shopdb&node=node1")):
+    for site, path in ((alone, "/"), (refused, "/order/promote?module=shopdb&node=node1")):
         with RunningStage(site) as stage:
             port = stage.open()
             sign_in(page, port, "admin")
             page.goto(f"http://localhost:{port}{path}")
             if site is refused:
-                page.get_by_role("button", name="Promote").click()
-                page.get_by_label("Lose that data forever").wait_for()
+                page.get_by_label("I accept this risk").wait_for()
             for scheme in ("light", "dark"):
                 page.emulate_media(color_scheme=scheme)
                 wrong = [one["id"] for one in Axe().run(page).response["violations"]]
@@ -106,7 +105,7 @@ def test_the_keyboard_reaches_everything_and_shows_where_it_is(tmp_path: Path, c
         context = chromium.new_context()
         page = context.new_page()
         sign_in(page, port, "admin")
-        for path in ("/", "/modules/shopdb", "/order/drain?node=node3", "/add/module?ready=mariadb", "/users"):
+        for path in ("/", "/modules/shopdb", "/order/drain?member=node3", "/add/module?ready=mariadb", "/users"):
             page.goto(f"http://localhost:{port}{path}")
             page.evaluate("document.activeElement.blur()")
             count = page.evaluate(_REACHABLE)
@@ -158,7 +157,7 @@ def test_who_types_a_weight_sees_what_it_does(tmp_path: Path, chromium: Browser,
         context = chromium.new_context(java_script_enabled=has_scripts)
         page = context.new_page()
         sign_in(page, port, "control")
-        page.goto(f"http://localhost:{port}/order/weight?node=node3")
+        page.goto(f"http://localhost:{port}/order/weight?member=node3")
         page.get_by_label("Weight").fill("50")
         if not has_scripts:
             page.get_by_role("button", name="Show what it does").click()
@@ -178,7 +177,7 @@ def test_tabs_in_the_background_leave_the_connections_to_the_one_in_front(tmp_pa
             tab.goto(f"http://localhost:{port}/")
             expect(tab.locator(".old a").first).to_have_attribute("href", re.compile("ticket="))
         page = context.new_page()
-        page.goto(f"http://localhost:{port}/order/swap?modules=shopdb&node=node2")
+        page.goto(f"http://localhost:{port}/order/switchover?module=shopdb&node=node2")
         page.get_by_role("button", name="Switch over").click()
         page.wait_for_url(f"http://localhost:{port}/modules/shopdb")
 

@@ -193,7 +193,7 @@ def test_each_time_of_day_names_its_zone(stage, console, page):
             return main.innerHTML.replace(/<[^>]*>/g, " ");
         }""")
         assert set(re.findall(r"\b\d\d:\d\d(?::\d\d)?(.{0,4})", text)) == {" JST"}, path
-    page.goto("/order/drain?node=node3")
+    page.goto("/order/drain?member=node3")
     expect(page.locator(".later .acts")).to_contain_text("JST")
 
     page.goto("/")

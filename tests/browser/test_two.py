@@ -26,7 +26,7 @@ def test_each_is_told_what_the_other_one_changed(farm: Farm, browser: Browser) -
 
     bob.go("/nodes/node3", "node2")  # His browser asks another server.
     bob.sign_in("bob", "bob bob bob")
-    ada.go("/order/drain?node=node3")
+    ada.go("/order/drain?member=node3")
     ada.page.get_by_role("button", name="Drain").click()
     bob.reads("node3 has no clients")
     bob.page.get_by_role("link", name="Undrain").first.click()

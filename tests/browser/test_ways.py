@@ -55,7 +55,7 @@ def test_a_server_is_examined_and_an_order_waits_for_the_night(farm: Farm, brows
     person.reads("Is node2 fit to serve?")
     person.reads("kernel", seconds=60)
 
-    person.go("/order/drain?node=node2")
+    person.go("/order/drain?member=node2")
     person.page.get_by_text("Not now, but tonight").click()
     person.page.get_by_role("button", name="Plan it").click()
     person.page.get_by_role("link", name="Forget it").click()

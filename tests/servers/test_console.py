@@ -124,9 +124,8 @@ def test_an_open_page_says_that_the_database_goes_on_elsewhere_and_why(lab: Lab,
 
 
 def test_a_server_leaves_the_cluster(lab: Lab, person: Person, password: str) -> None:
-    person.go("/order/remove-node?node=node1", PAIR[1])
-    person.reads("postgresql keeps a replica there")
-    person.page.get_by_role("button", name="Remove it").click()
+    person.go("/nodes/node1", PAIR[1])
+    person.page.get_by_role("link", name="Remove it from the cluster").click()
     person.reads("That was not done")
 
     person.go("/nodes/node3", PAIR[1])

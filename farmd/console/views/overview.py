@@ -8,6 +8,7 @@ from typing import Any
 from urllib.parse import quote
 
 from farmd.base.phrases import with_node_name
+from farmd.console.orders import order_href
 from farmd.console.seen import LOST, Seen
 from farmd.console.texts import abbreviated_list, count, ended, say
 from farmd.console.views.board import ServiceKind, Statement, services, slabs, state_of
@@ -17,14 +18,14 @@ from farmd.model.answers import MemberData, ProblemData
 from farmd.model.cluster.nodes import SILENT, MemberState, Role
 
 _CLICKS = {
-    "resume": ("command.resume", "/order/resume?modules={module}&node={node}"),
-    "start": ("command.start", "/order/start?modules={module}&node={node}"),
-    "ready": ("command.ready", "/order/ready?node={node}"),
-    "alone": ("command.alone", "/order/alone?node={node}"),
-    "confirm": ("config.keep_it", "/configuration"),
-    "third-vote": ("command.third", "/order/third-vote"),
+    "resume": "order.resume",
+    "start": "order.start",
+    "ready": "order.undrain",
+    "alone": "order.undrain_alone",
+    "confirm": "config.keep_it",
+    "third-vote": "order.configure_third_vote",
 }
-"""For each command that a problem may recommend: the label of its button, and its page."""
+"""For each action that a problem may recommend: the label of its button."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -317,13 +318,26 @@ def remedy_link(seen: Seen, node: str, problem: ProblemData) -> tuple[str, str]:
     """
     module = problem.get("module", "")
     if problem.get("order") in _CLICKS:
-        label, href = _CLICKS[problem["order"]]
-        return say(label), href.format(module=quote(module, safe=""), node=quote(problem.get("node", node), safe=""))
+        action = problem["order"]
+        return say(_CLICKS[action]), _action_href(seen, action, module, problem.get("node", node))
     modules = (service for service in services(seen) if service.kind is ServiceKind.MODULE)
     about = next((service for service in modules if service.name == module), None)
     node = next(filter(seen.member, problem.get("about", ())), node)
     name, href = (node, node_href(node)) if about is None else (about.title, about.href)
     return say("overview.look_node", node=name), href
+
+
+def _action_href(seen: Seen, action: str, module: str, node: str) -> str:
+    match action:
+        case "resume" | "start":
+            return order_href(action, node, module=module)
+        case "ready":
+            return order_href("undrain", member=node)
+        case "alone":  # Only the node itself can take this command.
+            return order_href("undrain", node, member=node, alone=True)
+        case "third-vote":
+            return order_href("configure", third_vote=seen.tiebreaker["store"] if seen.tiebreaker else "")
+    return "/configuration"
 
 
 def other_problems(seen: Seen) -> list[Statement]:

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from farmd.base.phrases import state_word
+from farmd.console.orders import order_href
 from farmd.console.seen import Seen, group_share
 from farmd.console.texts import abbreviated_list, ended, moment, say
 from farmd.console.views import story
@@ -28,6 +29,7 @@ from farmd.diagnosis import NodeStanding, ServiceState, ServiceVerdict
 from farmd.diagnosis.applications import timers_of, whole_services
 from farmd.diagnosis.serving import is_about_rule
 from farmd.findings.applications import application_facts, timer_summary
+from farmd.findings.catalogue.upload_folders import UPLOADS_DELETION_HELD
 from farmd.findings.trials import backup_summary, drill_summary, failure_of
 from farmd.model.answers import CheckData, ProblemData
 from farmd.model.cluster.nodes import SILENT
@@ -234,43 +236,45 @@ def _checks_summary(seen: Seen, service: Service, node: str) -> dict[str, Any] |
 
 
 def _commands(seen: Seen, service: Service, node: str, role: AccessRole) -> Iterator[tuple[str, str]]:
-    """Yield (label, command name) for each main command that `role` may give `service` on `node` in
-    its present state.
-    """
+    """Yield the label and the URL of each main command that `role` may give `service` on `node` in its state."""
+    replicas = replica_pair(seen, service.name)
+    promote = say("order.promote_first" if replicas is not None and replicas.is_new else "order.promote")
     if (mirror := dict(mirrors(seen, service.name)).get(node)) is not None and service.kind is ServiceKind.MIRROR:
         if mirror["role"] == "primary" and mirror["in_sync"]:
-            yield say("command.swap"), "swap"
-        elif (
-            role is AccessRole.ADMIN
-            and (replicas := replica_pair(seen, service.name)) is not None
-            and not replicas.primary
-        ):
-            what = "first" if replicas.is_new else "prim"
-            yield say(f"command.{what}"), what
+            yield say("order.switchover"), order_href("mirror-switchover", node, name=service.name)
+        elif role is AccessRole.ADMIN and replicas is not None and not replicas.primary:
+            yield promote, order_href("mirror-promote", node, name=service.name)
     elif (module := seen.module(service.name, node)) is not None:
         if module["wanted"]:
             if module["state"] == "PRIM":
-                yield say("command.swap"), "swap"
+                yield _command("switchover", service, node)
             if module["mode"] == "mirror" and module["state"] == "WAIT" and role is AccessRole.ADMIN:
-                what = (
-                    "first"
-                    if (replicas := replica_pair(seen, service.name)) is not None and replicas.is_new
-                    else "prim"
-                )
-                yield say(f"command.{what}"), what
-            yield say("command.restart"), "restart"
-            yield say("command.stop"), "stop"
+                yield promote, order_href("promote", node, module=service.name)
+            yield _command("restart", service, node)
+            yield _command("stop", service, node)
         else:
-            yield say("command.start"), "start"
+            yield _command("start", service, node)
 
 
 def _toggle_commands(seen: Seen, service: Service, node: str) -> Iterator[tuple[str, str]]:
-    """Yield (label, command name) for a module's two toggles on `node`: pause or resume, and start at boot or not."""
+    """Yield the label and the URL of a module's two toggles on `node`: pause or resume, and start at boot or not."""
     if (module := seen.module(service.name, node)) is not None and "paused" in module:
-        what = "resume" if module["paused"] else "pause"
-        yield say(f"command.{what}"), what
-        what = "boot-auto" if module["at_boot"] == "off" else "boot-off"
-        yield say(f"command.{what}"), what
+        yield _command("resume" if module["paused"] else "pause", service, node)
+        yield _command("boot-auto" if module["at_boot"] == "off" else "boot-off", service, node)
+
+
+def _command(change: str, service: Service, node: str) -> tuple[str, str]:
+    return say(f"order.{change}"), order_href(change, node, module=service.name)
+
+
+def held_deletions(seen: Seen, service: Service) -> list[dict[str, Any]]:
+    """Return the node, the path and the number of files of each deletion of the module's uploads that is held back."""
+    return [
+        {"node": node, "path": problem["values"]["path"], "files": problem["values"].get("missing", 0)}
+        for node, status in seen.health.statuses.items()
+        for problem in status["problems"]
+        if problem.get("code") == UPLOADS_DELETION_HELD.code and problem.get("module") == service.name
+    ]
 
 
 def _remarks(seen: Seen, service: Service, node: str) -> Iterator[str]:

@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Scheduled commands: stored on this node's disk, and run on time in the name of the user who planned them."""
+"""Scheduled commands: stored on this node's disk, and run on time in the name of the user who planned them.
+
+A change is planned and agreed to when it is scheduled. The stored request has that consent and the plan's ident, so at
+its time the change's own route checks all again, and refuses another plan.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +14,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from functools import partial
 from typing import Any
 
 from starlette.requests import Request
@@ -17,18 +22,21 @@ from starlette.requests import Request
 from farmd.access.accounts import Accounts
 from farmd.base.clock import seconds_until, utc_of_s
 from farmd.base.errors import FarmError
+from farmd.base.net.codec import from_json
 from farmd.config.farm.values import FarmConfig
+from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.daemon.runtime.routes import ApiRoute
 from farmd.daemon.runtime.state_file import StateFile
 from farmd.findings.catalogue.admin import NOT_PLANNED, TOO_MANY_PLANNED
-from farmd.findings.catalogue.api import NOT_A_CALL, NOT_A_TIME
+from farmd.findings.catalogue.api import NOT_A_TIME
+from farmd.findings.catalogue.orders import NOT_FOR_LATER
+from farmd.findings.orders import ApiCall, ChangeOrder
 from farmd.model.answers import Operation, PlannedData
+from farmd.model.plans import ChangePlan, Consent, PlanStep
 from farmd.model.runtime.callers import AccessRole, Caller
 
 _CLOCK = re.compile(r"([01]\d|2[0-3]):[0-5]\d")
-_PATH = re.compile(r"/v1/[!-~]+")
 _POLL_S = 30.0
 """Longest sleep, because the wall clock may be set meanwhile."""
 _LATE_S = 900.0
@@ -47,6 +55,9 @@ class ScheduledCommand:
     by: str
     role: str
     calls: Sequence[Mapping[str, Any]]
+    """Each has the fields of `ApiCall`. Only release 7227c079 stored several, and those have no consent."""
+    removals: int | None = None
+    """How often an account called `by` had been removed by then. A new account of that name is another person's."""
 
 
 class Scheduler(Controller):
@@ -60,13 +71,13 @@ class Scheduler(Controller):
     ) -> None:
         """Declare the routes, and load the scheduled commands from this node's disk.
 
-        `accounts` returns the current user accounts: a command runs with the role that its planner has by then.
+        `accounts` returns the current user accounts: a command needs a planner who still has the role for it.
         """
         super().__init__(emit)
         control = AccessRole.CONTROL
         self.routes = (
-            ApiRoute("/v1/planned", "Operation", self._plan, "POST", control),
-            ApiRoute("/v1/planned/{command}", "Operation", self._forget, "DELETE", control),
+            ChangeRoute("/v1/planned", "Operation", self._prepare, "POST", control),
+            ChangeRoute("/v1/planned/{command}", "Operation", self._prepare_forgetting, "DELETE", control),
         )
         self._me = config.me.name
         self._file = StateFile.of_type(list[ScheduledCommand], config.state_dir / "planned.json", [])
@@ -108,37 +119,71 @@ class Scheduler(Controller):
                 details,
             )
             return
-        # Use the planner's present role: the account may have been removed or demoted. Root has no account.
-        caller = Caller(command.by, AccessRole(command.role))
-        if (account := self._accounts().get(caller.account)) is not None:
-            caller = Caller(command.by, account.role)
+        caller = self._planner(command)
+        if caller.role is AccessRole.NOBODY:
+            text = f"{command.what}: this planned command was not given, as the account {caller.account} is removed"
+            self._emit("planned.failed", text, details)
+            return
         try:
             for call in command.calls:
                 await self._nodes.call(
                     self._me, call["method"], call["path"], call["body"], within_s=_ANSWER_S, caller=caller
                 )
         except FarmError as error:
-            self._emit("planned.failed", f"{command.what}: this planned command failed: {error}", details)
+            text = f"{command.what}: this planned command failed: {error}"
+            self._emit("planned.failed", text, details | {"finding": error.finding})
 
-    async def _plan(self, request: Request, *, at: str, what: str, calls: list[Any]) -> Operation:
-        """Schedule API calls for a time of day."""
-        what = what[:200]
+    def _planner(self, command: ScheduledCommand) -> Caller:
+        """Return the user who planned `command`, with the lower of the role then and the role now."""
+        then = Caller(command.by, AccessRole(command.role))
+        account = self._accounts().get(then.account)
+        if account is None:  # Root has no account.
+            return then
+        if command.removals not in (None, account.removals):
+            return Caller(command.by, AccessRole.NOBODY)
+        return then if account.role.may(then.role) else Caller(command.by, account.role)
+
+    async def _prepare(
+        self, request: Request, consent: Consent, *, at: str, change: str, order: dict[str, Any], node: str = ""
+    ) -> Prepared:
+        """Schedule the change of the table that is called `change` for a time of day. The plan is that change's."""
+        wanted, caller = ChangeOrder(change, order, node), request.state.caller
         if not _CLOCK.fullmatch(at):
             raise NOT_A_TIME.error(at=repr(at[:20]))
         if len(self._commands) >= _MOST:
             raise TOO_MANY_PLANNED.error(most=_MOST)
-        if not all(map(_is_valid_call, calls)):
-            raise NOT_A_CALL.error()
-        caller, now = request.state.caller, datetime.now().astimezone()
+        if not wanted.can_wait:
+            raise NOT_FOR_LATER.error(change=change)
+        try:
+            answer = await self._nodes.call(self._me, *wanted.plan_call(), within_s=_ANSWER_S, caller=caller)
+        except FarmError as error:
+            raise wanted.explained(error, self._me) from None
+        plan = from_json(ChangePlan, answer.data)
+        call = wanted.run_call(consent.consent_to(plan))
+        return Prepared(plan, partial(self._schedule, at, plan.what[:200], caller, call))
+
+    async def _schedule(self, at: str, what: str, caller: Caller, call: ApiCall) -> Operation:
+        now = datetime.now().astimezone()
         at_s = round(now.timestamp() + seconds_until(at, now))
-        command = ScheduledCommand(secrets.token_hex(8), at_s, what, caller.name, str(caller.role), calls)
-        await self._update_schedule(new=command)
+        account = self._accounts().get(caller.account)
+        removals = None if account is None else account.removals
+        role, calls = str(caller.role), [call._asdict()]
+        await self._update_schedule(
+            new=ScheduledCommand(secrets.token_hex(8), at_s, what, caller.name, role, calls, removals)
+        )
         return Operation(accepted=True, text=f"planned for {at}: {what}")
 
-    async def _forget(self, command: str) -> Operation:
+    async def _prepare_forgetting(self, command: str) -> Prepared:
         """Cancel a scheduled command."""
         planned = {scheduled.id: scheduled for scheduled in self._commands}.get(command)
-        if planned is None or not await self._update_schedule(done=planned):
+        if planned is None:
+            raise NOT_PLANNED.error()
+        step = PlanStep("unschedule", f"{self._me} forgets the command of {planned.by}: {planned.what}", self._me)
+        plan = ChangePlan("Forget a planned command", (step,), basis=planned.id)
+        return Prepared(plan, partial(self._forget, planned))
+
+    async def _forget(self, planned: ScheduledCommand) -> Operation:
+        if not await self._update_schedule(done=planned):
             raise NOT_PLANNED.error()
         return Operation(accepted=True, text=f"not planned any more: {planned.what}")
 
@@ -153,13 +198,3 @@ class Scheduler(Controller):
             self._commands = commands
         self.wake()
         return was_planned
-
-
-def _is_valid_call(call: Any) -> bool:
-    """Return whether `call` is a dict of exactly a `method` (POST, PUT or DELETE), a /v1/ `path` and a `body`.
-
-    This matters: on the local socket, a request without credentials counts as root's.
-    """
-    if not isinstance(call, dict) or call.keys() != {"method", "path", "body"} or not isinstance(call["body"], dict):
-        return False
-    return call["method"] in ("POST", "PUT", "DELETE") and bool(_PATH.fullmatch(str(call["path"])))

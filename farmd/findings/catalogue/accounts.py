@@ -17,9 +17,6 @@ LAST_ADMIN = refusal(
     "no person would be an admin any more",
     "Make another person an admin first, or run farmctl on a node",
 )
-ACCOUNT_EXISTS = ACCOUNT_OF_OTHER_KIND.variant(
-    about="{name}", text="an account of this name exists already", remedy="Press Change in its line"
-)
 NOT_A_USER_NAME = WRONG_TYPE.variant(
     about="name", text="{text} is not a valid name", remedy="Use up to 64 lower-case letters, digits, and . _ @ -"
 )

@@ -71,9 +71,6 @@ IP_VERSIONS_DIFFER = WRONG_TYPE.variant(
     about="vip", text="it is IPv{vip_version}, the client is IPv{client_version}", remedy="Use one IP version"
 )
 NOT_A_TIME = WRONG_TYPE.variant(about="at", text="{at} is not a time of day", remedy="Give one such as 02:00")
-NOT_A_CALL = WRONG_TYPE.variant(
-    about="calls", text="one of them is not an API request", remedy="Give method, path and body of each"
-)
 DATA_NOT_BASE64 = WRONG_TYPE.variant(about="data", text="it is not base64", remedy="Send the file's bytes in base64")
 PACKAGE_NOT_BASE64 = WRONG_TYPE.variant(
     about="package", text="it is not base64", remedy="Send the file's bytes in base64"

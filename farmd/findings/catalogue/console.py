@@ -11,8 +11,7 @@ from farmd.findings.catalogue.api import (
     WRONG_TYPE,
 )
 from farmd.findings.catalogue.client import FARMD_TIMED_OUT, NO_SOCKET
-from farmd.findings.catalogue.module_commands import NO_SUCH_MODULE, NO_SUCH_MODULE_COMMAND
-from farmd.findings.catalogue.operations import MODULE_EXISTS
+from farmd.findings.catalogue.module_commands import NO_SUCH_MODULE
 from farmd.findings.finding import refusal
 
 _BACK = "Go back to the overview"
@@ -25,17 +24,12 @@ OWN_FARMD_TIMED_OUT = FARMD_TIMED_OUT.variant(about=OWN_FARMD_SILENT.about, reme
 NO_SUCH_PAGE = refusal("no-such-page", "{path}", "There is no such page", _BACK, raises=NotFound)
 NO_PAGE_OF_SERVICE = NO_SUCH_PAGE.variant(about="{name}", text="the cluster has nothing of this name")
 NO_PAGE_OF_NODE = NO_SUCH_NODE.variant(remedy=_BACK)
-NO_MODULE_ON_NODE = NO_SUCH_MODULE.variant(text="{node} does not have this module", remedy=_BACK)
 NO_MODULE_TO_EDIT = NO_SUCH_MODULE.variant(
     text="it has no module.toml that could be changed here", remedy="Use `farmctl module edit` on a node"
 )
 NO_SUCH_TEMPLATE = NO_SUCH_MODULE.variant(
     about="{template}", text="there is no such template", remedy="Choose another one"
 )
-NO_SUCH_CONSOLE_COMMAND = NO_SUCH_MODULE_COMMAND.variant(
-    about="command {verb}", text="there is no such command", remedy=_BACK
-)
-NO_COMMAND_OF_BARE_MIRROR = NO_SUCH_CONSOLE_COMMAND.variant(text="a mirror without a module knows no such command")
 
 PAGE_NEEDS_ROLE = ROLE_TOO_LOW.variant(
     about="{path}", text="you may not do that", remedy="Sign in with the role {role}"
@@ -51,9 +45,6 @@ CROSS_SITE_REQUEST = refusal(
     raises=NotPermitted,
 )
 
-NOT_A_WEIGHT = WRONG_TYPE.variant(
-    about="weight", text="{text} is not a weight", remedy="Give a whole number from 0 to {most}"
-)
 TYPED_VIP_INVALID = WRONG_TYPE.variant(
     about="VIP",
     text='"{text}" is not an IP address',
@@ -63,18 +54,6 @@ TYPED_PORT_INVALID = WRONG_TYPE.variant(
     about="Ports",
     text='"{text}" is not a port',
     remedy="Such as 80 443 53/udp 8000-8099, or any. Without /udp a port is TCP",
-)
-MODULE_NAME_TAKEN = MODULE_EXISTS.variant(
-    text="a module of this name exists already",
-    remedy="Give the new module another name, or change the settings of the existing module",
-    raises=BadRequest,
-)
-COMPARISON_NOT_IN_SYNC = refusal(
-    "comparison-not-in-sync",
-    "data of {mirror}",
-    "one of the two replicas lacks data now",
-    "Wait until both nodes have all data",
-    raises=BadRequest,
 )
 
 FORM_WITHOUT_FILE = VALUE_MISSING.variant(about="the form", text="it has no file", remedy="Choose a file")

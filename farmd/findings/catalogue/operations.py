@@ -15,10 +15,6 @@ from farmd.findings.catalogue.module_commands import MODULE_IS_STOPPED
 from farmd.findings.catalogue.modules import MODULE_FAILED
 from farmd.findings.finding import Severity, refusal
 
-MODULE_STILL_RUNS = refusal("module-still-runs", "module {module}", "it runs", "Stop it everywhere, then remove it")
-CONSOLE_CANNOT_REMOVE_ITSELF = CANNOT_REMOVE_ITSELF.variant(
-    text="a node cannot remove itself", remedy="Open the console of {others}"
-)
 STOPPED_MODULE_NOT_RESTARTED = MODULE_IS_STOPPED.variant(
     text="it is stopped", remedy="Run `farmctl module start {module}`"
 )

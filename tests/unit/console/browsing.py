@@ -6,8 +6,10 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from functools import cache
+from dataclasses import asdict
+from functools import cache, partial
 from html import unescape
+from html.parser import HTMLParser
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote, urlencode
@@ -28,7 +30,10 @@ from farmd.daemon.admin.openid import OpenIdRoutes
 from farmd.daemon.admin.sessions import Sessions
 from farmd.daemon.admin.users import Users
 from farmd.daemon.api import server
+from farmd.daemon.changes.requests import ChangeBody
+from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.routes import ApiRoute
+from farmd.model.plans import ChangePlan, Needs, PlanStep, Risk
 from farmd.model.runtime.callers import AccessRole
 from tests.unit.console.forecast import ForecastingFarmd
 
@@ -125,8 +130,7 @@ class Site:
         usual = (
             ApiRoute("/v1/configuration", "Configuration", self._say(known)),
             ApiRoute("/v1/configuration/revisions", "RevisionList", self._say({"revisions": [revision]})),
-            ApiRoute("/v1/configuration/difference", "Change", self._difference, "POST"),
-            ApiRoute("/v1/configuration", "Change", self._take, "POST"),
+            ChangeRoute("/v1/configuration", "Change", self._configure),
         )
         self._api = server.from_network(
             server.build(self.farm, [*people.routes, *sessions.routes, *company.routes, *more, *usual], guard)
@@ -144,19 +148,18 @@ class Site:
 
         return answer
 
-    async def _difference(self, request: Request) -> dict[str, Any]:
-        body = await request.json()
-        text = body.get("farm_toml") or body.get("module_toml", "")
+    async def _configure(self, body: ChangeBody) -> Prepared:
+        text = body.farm_toml or body.module_toml or ""
         if "prot" in text:
-            raise BadRequest(
-                "farm.toml:2:1" if "farm_toml" in body else "module.toml:2:1",
-                '"prot" is unknown',
-                'Did you mean "port"?',
-            )
-        return {"revision": 7, "text": "this is what would change", "difference": "-# ours\n+# yours", "later": []}
+            place = "farm.toml:2:1" if body.farm_toml else "module.toml:2:1"
+            raise BadRequest(place, '"prot" is unknown', 'Did you mean "port"?')
+        risks = (Risk("data-set-aside", "The standby's files are set aside", Needs.CODE),) if body.data_on else ()
+        steps = (PlanStep("change-settings", "All nodes get it"),)
+        plan = ChangePlan("Change the settings", steps, risks, "-# ours\n+# yours", basis=text)
+        return Prepared(plan, partial(self._take, {name: value for name, value in asdict(body).items() if value}))
 
-    async def _take(self, request: Request) -> dict[str, Any]:
-        self.commands.append(await request.json())
+    async def _take(self, fields: dict[str, Any]) -> dict[str, Any]:
+        self.commands.append(fields)
         return {"revision": 8, "text": "revision 8 is on all nodes", "difference": "", "later": []}
 
     async def ask(self, method: str, target: str, headers: Mapping[str, str], body: bytes = b"") -> HttpAnswer:
@@ -185,9 +188,31 @@ class Site:
         assert status == 200, page
         return page
 
+    async def agree(self, target: str, **more: str) -> tuple[int, str]:
+        """Open the page at `target`, and send its form with `more` fields, as a person who has read the plan."""
+        return await self.browse("POST", target, **hidden_fields(await self.page(target)) | more)
+
     async def sign_in(self, name: str) -> None:
         status, _ = await self.browse("POST", "/login", name=name, password=PASSWORD)
         assert status == 303
+
+
+def tags(page: str) -> list[dict[str, str]]:
+    """The attributes of each element."""
+    attributes = []
+    parser = HTMLParser()
+    parser.handle_starttag = lambda _, pairs: attributes.append({name: value or "" for name, value in pairs})
+    parser.feed(page)
+    return attributes
+
+
+def hidden_fields(page: str) -> dict[str, str]:
+    return {tag["name"]: tag["value"] for tag in tags(page) if tag.get("type") == "hidden"}
+
+
+def marked(page: str, attribute: str) -> list[str]:
+    """The values of an attribute such as `data-code`."""
+    return [tag[attribute] for tag in tags(page) if attribute in tag]
 
 
 def words(html: str) -> str:

@@ -16,14 +16,17 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any, cast
 
 from starlette.requests import Request
+from starlette.responses import Response
 
 from farmd.base.clock import utc_text
-from farmd.base.errors import BadRequest, Refused
+from farmd.base.errors import BadRequest
 from farmd.base.net.httpd import ClientLimits, HttpServer
+from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.probes import PROBE_UNANSWERED
 from farmd.model.answers import (
@@ -42,6 +45,7 @@ from farmd.model.answers import (
     RuleData,
 )
 from farmd.model.measured.traffic import DEADLINES_MS, RuleTraffic
+from farmd.model.plans import ChangePlan, Needs, PlanStep, Risk
 from farmd.model.runtime.callers import AccessRole
 from farmd.model.storydata import BudgetPart, StoryCell, StoryData, StoryRow
 from farmd.modules.catalogue import entries
@@ -258,15 +262,11 @@ class Stage(Site):
         paths = (
             ApiRoute("/v1/nodes/{node}/status", "FarmStatus", self._of_node),
             ApiRoute("/v1/nodes/{node}/events", "EventList", self._no_events),
-            ApiRoute("/v1/modules/{module}/{verb}", "Operation", self._command, "POST", AccessRole.CONTROL),
-            ApiRoute(
-                "/v1/nodes/{node}/modules/{module}/{verb}", "Operation", self._command, "POST", AccessRole.CONTROL
-            ),
-            ApiRoute(
-                "/v1/nodes/{node}/members/{member}/{verb}", "Operation", self._command, "POST", AccessRole.CONTROL
-            ),
-            ApiRoute("/v1/nodes/{node}/mirrors/{mirror}/{verb}", "Operation", self._command, "POST"),
-            ApiRoute("/v1/members/{member}/remove", "Operation", self._command, "POST"),
+            ChangeRoute("/v1/modules/{module}/{verb}", "Operation", self._prepare, least=AccessRole.CONTROL),
+            ChangeRoute("/v1/mirrors/{name}/{verb}", "Operation", self._prepare),
+            ChangeRoute("/v1/operations", "OperationProgress", self._prepare_operation, least=AccessRole.CONTROL),
+            ApiRoute("/v1/operations/{operation}", "OperationProgress", self._operation, least=AccessRole.CONTROL),
+            ApiRoute("/v1/operations/{operation}/{verb}", "Operation", self._steer, "POST", AccessRole.CONTROL),
             ApiRoute("/v1/nodes/{node}/modules/{module}/output", "ModuleOutput", self._output),
             ApiRoute("/v1/nodes/{node}/modules/{module}/journal", "ModuleJournal", self._journal),
             ApiRoute("/v1/stories/{id}", "Story", self._story),
@@ -276,25 +276,51 @@ class Stage(Site):
             ApiRoute("/v1/catalogue", "ModuleCatalogue", self._catalogue),
             ApiRoute("/v1/nodes/{node}/catalogue", "ModuleCatalogue", self._catalogue),
             ApiRoute("/v1/nodes/{node}/catalogue/{module}", "ModulePlan", self._plan, "POST", is_command=False),
+            ApiRoute("/v1/nodes/{node}/{path:path}", "", self._forward, "POST", AccessRole.MONITOR, is_command=False),
         )
         super().__init__(folder, paths)
         self.loss = "stale"
         """What has to be accepted before an old replica serves."""
+        self.record = {"ident": "1", "what": "restart of website", "by": "ops", "phase": "running", "order": {}}
+        """That of the one operation."""
         self.cluster = Cluster()
         SCENES[scene](self.cluster)
         self.farm.name = next(iter(self.cluster.said))
         self.farm.current = self.cluster.said[self.farm.name]
         self.farm.log.append("module.ready", "website is ready", {})
 
-    async def _command(self, request: Request) -> Operation:
+    async def _forward(self, request: Request, node: str, path: str) -> Response:
+        """The one farmd answers for all nodes."""
+        headers = {"authorization": request.headers["authorization"], "as-node": node}
+        answer = await self.ask("POST", f"/v1/{path}", headers, await request.body())
+        return Response(answer.body, answer.status)
+
+    async def _prepare(self, request: Request, verb: str, *, repair: bool = False) -> Prepared:
         """An old replica serves only if somebody accepts the loss."""
-        place, body = {"node": self.farm.name, **request.path_params}, await request.json()
-        self.commands.append({**place, **body})
-        if place.get("verb") == "prim" and body.get("accept") != self.loss:
-            cause = f"this replica is {self.loss}. Whatever was acknowledged since 03:12 would be lost"
-            step = "Start node2 instead, and promote it. Only if it is lost for good, promote this node"
-            raise Refused("promote", cause, step, self.loss)
+        command = {"node": request.headers.get("as-node", self.farm.name), **request.path_params}
+        command |= {"repair": True} if repair else {}
+        is_promotion = verb in ("prim", "promote")
+        risks = (Risk(self.loss, "Whatever was acknowledged since 03:12 is lost", Needs.CODE),) * is_promotion
+        plan = ChangePlan(f"Do {verb}", (PlanStep(verb, "It is done"),), risks)
+        return Prepared(plan, partial(self._run, command))
+
+    async def _run(self, command: dict[str, Any]) -> Operation:
+        self.commands.append(command)
         return Operation(accepted=True, text="done")
+
+    async def _prepare_operation(self, *, kind: str, order: dict[str, Any]) -> Prepared:
+        async def begin() -> dict[str, Any]:
+            self.commands.append({"kind": kind, **order})
+            return await self._operation()
+
+        return Prepared(ChangePlan(f"Begin a {kind}", (PlanStep(kind, "One node after the other"),)), begin)
+
+    async def _operation(self) -> dict[str, Any]:
+        record = self.record | {"leader": self.farm.name}
+        return {"record": record, "holds_lock": True, "steps": [{"text": "node2 <b>restarts"}]}
+
+    async def _steer(self, operation: str, verb: str) -> Operation:
+        return await self._run({"operation": operation, "verb": verb})
 
     async def _catalogue(self, request: Request) -> CatalogueData:
         """MariaDB runs on node3, and no module has it."""

@@ -100,7 +100,6 @@ def test_a_module_whose_two_servers_are_silent_stays_on_the_overview(
     assert answers(read("/")) == ["nfs is down", "No node of nfs answers", "Switch node3, node4 on"]
     page = read("/modules/nfs")
     assert answers(page) == ["Nobody serves it", "No node of nfs answers", "Switch node3, node4 on"]
-    assert "nfs keeps a replica there" in read("/order/remove-node?node=node4")
 
 
 def test_two_silent_servers_may_have_a_mirror_that_no_other_knows(cluster: Cluster, read: Read) -> None:
@@ -235,7 +234,7 @@ def test_no_takeover_is_promised_that_needs_a_person(cluster: Cluster, read: Rea
     keep_two(cluster, "available")
     if why == "manual":
         cluster.have("node1", "shopdb", "mirror", "SECOND", "Ready", takeover="manual")
-        assert "shopdb stays here" in read("/order/drain?node=node2")
+        assert "shopdb stays here" in read("/order/drain?member=node2")
     else:
         change_replicas(cluster, "node1", "node2", arbiter="operator")
     said = "It stops until a person makes node1 primary"

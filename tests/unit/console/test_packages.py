@@ -12,7 +12,7 @@ import pytest
 from farmd.daemon.changes.routes import ConfigurationRoutes
 from tests.support.config.safekit import SHOP, package
 from tests.support.daemon.coordinator import Cluster
-from tests.unit.console.browsing import OURS, Site, send, words
+from tests.unit.console.browsing import OURS, Site, hidden_fields, marked, send, words
 
 
 @pytest.fixture
@@ -55,8 +55,13 @@ async def test_a_package_is_explained_gets_its_macros_and_is_added(site: Site, t
     form |= {"macro.VIP": "192.0.2.101", "macro.PORT": "8080"}
     status, page = await site.browse("POST", "/add/package", **form)
     assert "Runs on every node, serves 53-udp, 8080-tcp on 192.0.2.101, 5 checks." in words(page), words(page)
-    assert await site.browse("POST", "/add/package", do="add", **form) == (303, "/configuration")
+    assert await site.browse("POST", "/add/package", do="add", **form | hidden_fields(page)) == (303, "/configuration")
     assert (tmp_path / "node0/modules/my-shop/bin/start_both").stat().st_mode & 0o100
+    assert '"PORT": "8080"' in (tmp_path / "node0/modules/my-shop/macros.json").read_text()
+
+    assert (await site.browse("POST", "/configuration", do="confirm"))[0] == 303
+    status, page = await site.browse("POST", "/add/package", do="add", **form | {"macro.PORT": "8081"})
+    assert (status, "module-replaced" in marked(page, "data-code")) == (200, True)
     assert '"PORT": "8080"' in (tmp_path / "node0/modules/my-shop/macros.json").read_text()
 
 

@@ -13,7 +13,7 @@ import pytest
 from farmd.console.texts import moment
 from farmd.console.views import story as storypage
 from farmd.model.answers import ProblemData
-from tests.unit.console.browsing import answers, words
+from tests.unit.console.browsing import answers, hidden_fields, marked, words
 from tests.unit.console.stage import Stage
 
 CALM = ["Everything is running", "All mirrored data is on two nodes", "Nothing to do"]
@@ -53,7 +53,11 @@ async def test_three_answers_come_first(tmp_path: Path, scene: str, path: str, s
     ("scene", "path", "said"),
     [
         ("unsafe", "/nodes/node2", "Nobody serves shopdb"),
-        ("dead", "/order/drain?node=node2", "Leave it on afterwards: only this node has the newest data of shopdb"),
+        (
+            "dead",
+            "/order/drain?member=node2&node=node2",
+            "Leave it on afterwards: only this node has the newest data of shopdb",
+        ),
     ],
 )
 async def test_no_takeover_is_promised_without_a_current_replica(
@@ -89,13 +93,14 @@ async def test_servers_that_were_switched_off_in_order_are_missed_if_nobody_serv
 
 
 async def test_a_server_goes_on_alone_if_an_administrator_is_sure_of_the_others(tmp_path: Path) -> None:
-    site, href = Stage(tmp_path, "dark"), "/order/alone?node=node1"
+    site, href = Stage(tmp_path, "dark"), "/order/undrain?member=node1&alone:=true&node=node1"
     await site.sign_in("control")
-    assert href not in (await site.browse("GET", "/nodes/node1"))[1]
+    assert href not in unescape(await site.page("/nodes/node1"))
     await site.sign_in("admin")
-    assert href in (await site.browse("GET", "/nodes/node1"))[1]
+    assert href in unescape(await site.page("/nodes/node1"))
     assert "If they are running, clients are served twice" in words((await site.browse("GET", href))[1])
-    assert await site.browse("POST", href) == (303, "/nodes/node1")
+    assert (await site.agree(href))[0] == 409
+    assert await site.agree(href, **{"accept.second-primary": "on"}) == (303, "/nodes/node1")
     assert site.farm.asked[-1] == ("ready", "node1", "alone")
 
 
@@ -109,7 +114,7 @@ async def test_a_module_without_an_address_runs_where_it_is_well(tmp_path: Path)
     assert "report-job Runs Runs Runs Runs" in words(page)
     page = (await site.browse("GET", "/modules/report-job"))[1]
     assert answers(page)[0] == "All 4 nodes serve"
-    assert "/order/stop?modules=report-job&amp;node=node3" in page
+    assert "/order/stop?module=report-job&amp;node=node3" in page
 
 
 async def test_an_upgrade_is_shown_on_every_server(tmp_path: Path) -> None:
@@ -176,27 +181,15 @@ async def test_a_database_that_starts_after_a_failover_is_down_until_it_answers(
     assert answers((await site.browse("GET", "/"))[1])[0] == "shopdb is down"
 
 
-async def test_a_module_is_stopped_before_it_is_removed_and_its_primary_last(tmp_path: Path) -> None:
-    site = Stage(tmp_path, "calm")
-    site.cluster.have("node1", "shopdb", "mirror", "PRIM", "Ready")
-    site.cluster.have("node2", "shopdb", "mirror", "SECOND", "Ready")
+async def test_a_module_that_runs_is_removed_by_one_order(tmp_path: Path) -> None:
+    site, removal = Stage(tmp_path, "calm"), "/order/remove-module?module=shopdb"
     await site.sign_in("admin")
-    removal, stop = "/order/remove-module?modules=shopdb", "/order/stop?modules=shopdb&node=all&then=remove"
-    page = unescape((await site.browse("GET", "/modules/shopdb"))[1])
-    assert (stop in page, removal in page) == (True, False)
+    page = await site.page("/modules/shopdb")
+    assert removal in page
     for part in ("takeovers", "rehearsals", "decided"):  # An open page gets its first one, too.
         assert f'data-live="{part}" hidden' in page
-    assert (await site.browse("POST", removal))[0] == 409
-    assert "has to be stopped before it is removed" in words((await site.browse("GET", stop))[1])
-    assert await site.browse("POST", stop) == (303, "/modules/shopdb")
-    assert [(one["node"], one["verb"]) for one in site.commands] == [("node2", "stop"), ("node1", "stop")]
-
-    for node in ("node1", "node2"):
-        site.cluster.have(node, "shopdb", "mirror", "STOP", "NotReady")
-    site.forget()
-    assert removal in unescape((await site.browse("GET", "/modules/shopdb"))[1])
-    assert await site.browse("POST", removal) == (303, "/")
-    assert site.commands[-1] == {"module": "shopdb"}
+    assert await site.agree(removal) == (303, "/operations/1")
+    assert site.commands == [{"kind": "remove-module", "module": "shopdb"}]
 
 
 def test_of_many_servers_those_with_the_same_fate_share_a_column_of_a_story() -> None:
@@ -224,27 +217,26 @@ async def test_a_modules_page_shows_where_the_time_of_its_last_takeover_went(tmp
     assert "Checks ago node2 tcp.shopdb 0 4.0 1 1.0 2 2.0 3 1.5" in words(page)
     assert re.search(r"Time node2 [\d:]{8} \S+ 5\d\d ", words((await site.browse("GET", "/nodes/node2"))[1]))
     assert "/order/drill" not in page  # Nobody could take over.
-    assert "/order/drill?modules=nfs" in (await site.browse("GET", "/modules/nfs"))[1]
+    assert "/order/drill?module=nfs" in (await site.browse("GET", "/modules/nfs"))[1]
 
 
 @pytest.mark.parametrize("loss", ["stale", "inconsistent"])
 async def test_an_old_replica_serves_only_if_an_administrator_accepts_the_loss(tmp_path: Path, loss: str) -> None:
     site = Stage(tmp_path, "unsafe")
     site.loss = loss
-    href = "/order/prim?modules=shopdb&node=node1"
+    href = "/order/promote?module=shopdb&node=node1"
     await site.sign_in("control")
     assert href not in unescape((await site.browse("GET", "/modules/shopdb"))[1])
     await site.sign_in("admin")
     assert href in unescape((await site.browse("GET", "/modules/shopdb"))[1])
 
-    status, page = await site.browse("POST", href)
-    assert status == 409
-    assert "since 03:12 would be lost" in words(page)
-    assert "Start node2 instead" in words(page)
-    assert "Only if it is lost for good, promote this node, and accept the loss below." in words(page)
-    assert re.search(rf'type="checkbox" name="accept" value="{loss}" required', page)
-    assert await site.browse("POST", href, accept=loss) == (303, "/modules/shopdb")
-    assert [one.get("accept") for one in site.commands] == [None, loss]
+    page = await site.page(href)
+    assert marked(page, "data-code") == [loss]
+    assert f'type="checkbox" name="accept.{loss}" required>' in page
+    status, page = await site.agree(href)
+    assert (status, marked(page, "data-finding"), site.commands) == (409, ["risk-not-accepted"], [])
+    assert await site.agree(href, **{f"accept.{loss}": "on"}) == (303, "/modules/shopdb")
+    assert len(site.commands) == 1
 
 
 async def test_what_runs_already_is_proposed_and_refusals_speak_of_the_forms_fields(tmp_path: Path) -> None:
@@ -264,8 +256,18 @@ async def test_what_runs_already_is_proposed_and_refusals_speak_of_the_forms_fie
     assert "clients wait about 1.8 s" in page
     assert {one["node"] for one in site.commands} == {"node3"}
 
-    fields = dict(re.findall(r'type="hidden" name="(\w+)" value="(\w+)"', page_of_plan))
-    assert await site.browse("POST", "/add/module", text="x", **fields) == (303, "/configuration")
+    text = unescape(re.search(r"<textarea[^>]*>\n(.*)</textarea>", page_of_plan, re.DOTALL)[1])
+    fields = hidden_fields(page_of_plan) | {"do": "add", "text": text}
+    status, page = await site.browse("POST", "/add/module", **fields)
+    assert (status, marked(page, "data-finding")) == (409, ["risk-not-accepted"])
+
+    # The tick outlasts a text that is refused, and a corrected text gets its plan before it is added.
+    status, page = await site.browse("POST", "/add/module", **fields | {"text": "prot", "accept.data-set-aside": "on"})
+    assert (status, "plan" in hidden_fields(page)) == (409, False)
+    status, page = await site.browse("POST", "/add/module", **hidden_fields(page), do="add", text="x")
+    assert (status, 'name="accept.data-set-aside" required checked' in page) == (200, True)
+    fields = hidden_fields(page) | {"do": "add", "text": "x", "accept.data-set-aside": "on"}
+    assert await site.browse("POST", "/add/module", **fields) == (303, "/configuration")
     said = {name: site.commands[-1][name] for name in ("module", "data_of", "data_on")}
     assert said == {"module": "mariadb", "data_of": "mariadb", "data_on": "node3"}
 
@@ -277,17 +279,16 @@ async def test_checks_are_paused_and_go_on_and_a_start_at_boot_is_switched_off(t
     await site.sign_in("control")
     page = unescape((await site.browse("GET", "/modules/website"))[1])
     for what in ("pause", "boot-off"):
-        href = f"/order/{what}?modules=website&node=node2"
+        href = f"/order/{what}?module=website&node=node2"
         assert href in page
-        assert (await site.browse("GET", href))[0] == 200
-        assert await site.browse("POST", href) == (303, "/modules/website")
+        assert await site.agree(href) == (303, "/modules/website")
     assert [(one["node"], one["verb"]) for one in site.commands] == [("node2", "pause"), ("node2", "boot-off")]
 
     site.cluster.have("node2", "website", "farm", "UP", "Ready", paused=True, at_boot="off")
     site.forget()
     page = unescape((await site.browse("GET", "/modules/website"))[1])
     assert "Its checks are paused Does not start at boot" in words(page)
-    resume = "/order/resume?modules=website&node=node2"
+    resume = "/order/resume?module=website&node=node2"
     assert resume in page
     problem = ProblemData(severity="warning", text="its checks are paused", next_step="Resume them")
     site.cluster.said["node2"]["problems"] = [problem | {"module": "website", "order": "resume"}]
@@ -295,7 +296,7 @@ async def test_checks_are_paused_and_go_on_and_a_start_at_boot_is_switched_off(t
     for name, is_there in (("control", True), ("monitor", False)):  # The third answer has a button for it.
         await site.sign_in(name)
         assert (resume in unescape((await site.browse("GET", "/"))[1])) is is_there
-    assert "/order/boot-auto?modules=website&node=node2" in page
+    assert "/order/boot-auto?module=website&node=node2" in page
 
 
 async def test_a_new_mirror_asks_whose_files_count(tmp_path: Path) -> None:
@@ -309,27 +310,30 @@ async def test_a_new_mirror_asks_whose_files_count(tmp_path: Path) -> None:
     assert answers(page) == ["shopdb is down", CALM[1], "Say which node has the right files for shopdb"]
     page = unescape((await site.browse("GET", "/modules/shopdb"))[1])
     assert answers(page) == ["Nobody serves it yet", "Say which node has the right files for shopdb"]
-    href = "/order/first?modules=shopdb&node=node2"
+    href = "/order/promote?module=shopdb&node=node2"
     assert href in page
-    await site.browse("POST", href)
-    assert site.commands == [{"node": "node2", "module": "shopdb", "verb": "prim", "accept": "first"}]
+    site.loss = "first"
+    assert "Use the files on node2 for shopdb?" in await site.page(href)
+    await site.agree(href, **{"accept.first": "on"})
+    assert [(command["node"], command["module"]) for command in site.commands] == [("node2", "shopdb")]
 
 
 async def test_a_server_is_drained_by_its_own_farmd_which_knows_what_can_go_elsewhere(tmp_path: Path) -> None:
     site = Stage(tmp_path, "calm")
     await site.sign_in("control")
-    href = "/order/drain?node=node2"
+    href = "/order/drain?member=node2&node=node2"
     page = words((await site.browse("GET", href))[1])
     assert "shopdb moves to node1. Its clients wait for a moment." in page
-    assert await site.browse("POST", href) == (303, "/nodes/node2")
-    assert site.commands == [{"node": "node2", "member": "node2", "verb": "drain"}]
+    assert href in unescape(await site.page("/nodes/node2"))
+    assert await site.agree(href) == (303, "/nodes/node2")
+    assert site.farm.asked == [("drain", "node2", False, None)]
 
 
 @pytest.mark.parametrize(
     ("command", "then"),
     [
-        ("weight?node=node3&weight=50", ["29 %", "29 %", "14 %", "29 %"]),
-        ("swap?modules=shopdb&node=node2", ["Serves primary", "Ready has every write", "not here", "not here"]),
+        ("weight?member=node3&weight:=50", ["29 %", "29 %", "14 %", "29 %"]),
+        ("switchover?module=shopdb&node=node2", ["Serves primary", "Ready has every write", "not here", "not here"]),
     ],
 )
 async def test_a_command_shows_the_servers_after_it(tmp_path: Path, command: str, then: list[str]) -> None:
@@ -380,43 +384,29 @@ async def test_both_replicas_are_compared_and_made_equal(
     for replica in cast(list[dict[str, Any]], site.cluster.said["node2"]["mirrors"]):
         replica.update(report)
     await site.sign_in("control")
-    assert "/order/compare" not in (await site.browse("GET", "/modules/shopdb"))[1]
+    assert "/order/mirror-verify" not in (await site.browse("GET", "/modules/shopdb"))[1]
     await site.sign_in("admin")
     page = (await site.browse("GET", "/modules/shopdb"))[1]
     data = "The two replicas of shopdb are not the same" if can_repair else "The data is safe on two nodes"
     assert answers(page) == ["node2 serves", data, "Nothing to do"]
     assert (said or "node2 serves") in words(page)
     assert ("Comparison of both replicas" in words(page)) is (said is not None)
-    assert ("/order/mend?modules=shopdb" in page) is can_repair
-    for what in ("compare", "mend"):
-        assert await site.browse("POST", f"/order/{what}?modules=shopdb") == (303, "/modules/shopdb")
-    verify = {"node": "node2", "mirror": "shopdb", "verb": "verify"}
-    assert site.commands == [verify | {"repair": False}, verify | {"repair": True}]
+    assert ("repair:=true" in page) is can_repair
+    for href in re.findall(r'"(/order/mirror-verify[^"]*)"', unescape(page)):
+        assert await site.agree(href) == (303, "/modules/shopdb")
+    verify = {"node": "node2", "name": "shopdb", "verb": "verify"}
+    assert site.commands == [verify] + [verify | {"repair": True}] * can_repair
 
 
-@pytest.mark.parametrize(
-    ("scene", "node", "said", "how"),
-    [
-        ("calm", "node4", "nfs keeps a replica there", {"force": False, "alone": False}),
-        ("calm", "node3", "Its 406 connections have a minute to end", {"force": False, "alone": False}),
-        ("dead", "node1", "It serves nobody now.", {"force": False, "alone": False}),
-        ("dead", "node3", "node1 cannot get the new keys now", {"force": True, "alone": False}),
-        ("dark", "node3", "Go on only if you know that it is.", {"force": True, "alone": True}),
-    ],
-)
-async def test_a_server_is_removed_for_its_price(
-    tmp_path: Path, scene: str, node: str, said: str, how: dict[str, bool]
-) -> None:
-    site, href = Stage(tmp_path, scene), f"/order/remove-node?node={node}"
+async def test_a_server_is_removed_by_an_operation_of_the_consoles_node(tmp_path: Path) -> None:
+    site, href = Stage(tmp_path, "calm"), "/order/remove-node?node:=%22node3%22"
     await site.sign_in("control")
-    assert href not in (await site.browse("GET", f"/nodes/{node}"))[1]
+    assert href not in await site.page("/nodes/node3")
     await site.sign_in("admin")
-    assert href in (await site.browse("GET", f"/nodes/{node}"))[1]
-    assert said in words((await site.browse("GET", href))[1])
-    assert await site.browse("POST", href) == (303, f"/nodes/{site.farm.name}/errands/removal")
-    assert site.commands == [{"node": site.farm.name, "member": node, **how}]
-    itself = await site.browse("GET", f"/order/remove-node?node={site.farm.name}")
-    assert (itself[0], "A node cannot remove itself" in itself[1]) == (409, True)
+    assert href in await site.page("/nodes/node3")
+    assert "Then 33 % 33 % Out 33 %" in words(await site.page(href))
+    assert await site.agree(href) == (303, "/operations/1")
+    assert site.commands == [{"kind": "remove", "node": "node3"}]
 
 
 async def test_a_servers_page_has_its_load_and_disk(tmp_path: Path) -> None:

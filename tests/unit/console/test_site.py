@@ -30,16 +30,19 @@ from farmd.console.views.charts import curve, numbers
 from farmd.console.visit import FormFile
 from farmd.daemon.admin.history import ConnectionHistory, NodeSeries
 from farmd.daemon.changes.routes import ConfigurationRoutes
+from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.accounts import SESSION_INVALID
 from farmd.findings.catalogue.traffic import ROLL_UNDER_WAY
-from farmd.model.answers import MirrorData, ModuleData, ProblemData
+from farmd.model.answers import MirrorData, ModuleData
+from farmd.model.changes import CHANGES
 from farmd.model.network.rules import Address
+from farmd.model.plans import ChangePlan
 from tests.raising import raises_kind
 from tests.support.daemon.coordinator import Cluster
 from tests.unit import farms
 from tests.unit.console import stage
-from tests.unit.console.browsing import OURS, PASSWORD, Site, send, words
+from tests.unit.console.browsing import OURS, PASSWORD, Site, hidden_fields, marked, send, words
 from tests.unit.fake_farmd import member
 
 CONSOLE = Path(__file__).parents[3] / "farmd" / "console"
@@ -75,7 +78,7 @@ async def test_a_stranger_gets_the_login_and_nothing_else(site: Site) -> None:
     status, page = await site.browse("POST", "/login", name="admin", password="wrong")
     assert (status, "Name or password is wrong" in words(page)) == (403, True)
     assert (await site.page("/live?at=/")).startswith("event: ended")
-    assert (await site.browse("POST", "/order/drain?node=node2"))[0] == 403
+    assert (await site.browse("POST", "/order/drain?member=node2"))[0] == 403
     assert await site.browse("POST", "/login?to=//evil.example", name="admin", password=PASSWORD) == (303, "/")
     assert (await site.browse("GET", "/"))[0] == 200
     await site.browse("POST", "/logout")
@@ -122,21 +125,16 @@ async def test_the_overview_says_who_serves_and_what_to_do(site: Site, monkeypat
 
 
 async def test_what_one_may_not_do_is_not_there_and_is_refused(site: Site) -> None:
-    problem = ProblemData(severity="warning", text="nobody decides", next_step="Choose a store", order="third-vote")
-    site.farm.current["problems"] = [problem]
-
     await site.sign_in("monitor")
     assert "/order/" not in await site.page("/nodes/node2")
-    assert (await site.browse("GET", "/order/drain?node=node2"))[0] == 403
-    assert (await site.browse("POST", "/order/drain?node=node2"))[0] == 409
+    assert (await site.browse("GET", "/order/drain?member=node2"))[0] == 403
+    assert (await site.browse("POST", "/order/drain?member=node2"))[0] == 409
     await site.sign_in("control")
     assert "/order/drain" in await site.page("/nodes/node2")
     assert "/add/server" not in await site.page("/")
     assert (await site.browse("GET", "/users"))[0] == 403
-    assert (await site.browse("GET", "/order/third-vote"))[0] == 403
-    assert "/order/third-vote" not in await site.page("/")
-    await site.sign_in("admin")
-    assert "/order/third-vote" in await site.page("/")
+    page = await site.page("/order/configure?third_vote=")
+    assert (marked(page, "data-finding"), "plan" in hidden_fields(page)) == (["role-too-low"], False)
     assert site.farm.asked == []
 
 
@@ -146,8 +144,8 @@ async def test_a_rolling_restart_is_offered_and_its_progress_is_shown(site: Site
     site.farm.current["problems"] = [ROLL_UNDER_WAY(server="node1", groups=["website"], **turn).as_problem()]
 
     await site.sign_in("control")
-    assert "/order/restart?modules=website&amp;node=all" in await site.page("/modules/website")
-    assert "one node after the other" in await site.page("/order/restart?modules=website&node=all")
+    assert "/order/restart-all?module=website" in await site.page("/modules/website")
+    assert "one node after the other" in await site.page("/order/restart-all?module=website")
     overview = words(await site.page("/"))
     assert "node 2 of 3: node1 lets its requests end" in overview
     assert "as planned" in overview
@@ -159,28 +157,21 @@ async def test_a_command_has_no_preview_if_farmd_cannot_predict(site: Site, monk
 
     monkeypatch.setattr(site.farm, "predict", lacking)
     await site.sign_in("control")
-    status, page = await site.browse("GET", "/order/drain?node=node2")
+    status, page = await site.browse("GET", "/order/drain?member=node2")
     assert (status, "Drain node2?" in words(page), "50 %" in words(page)) == (200, True, False)
 
 
 async def test_a_command_says_its_price_and_another_sites_page_cannot_give_it(site: Site) -> None:
     await site.sign_in("control")
-    question = words(await site.page("/order/drain?node=node2"))
+    question = words(await site.page("/order/drain?member=node2"))
     assert "Drain node2?" in question
     assert "Then 50 % Drains 50 %" in question
-    assert (await site.browse("POST", "/order/drain?node=node2", headers={"sec-fetch-site": "cross-site"}))[0] == 403
-    assert (await site.browse("POST", "/order/drain?node=node2", headers={"origin": "https://evil"}))[0] == 403
+    assert (await site.browse("POST", "/order/drain?member=node2", headers={"sec-fetch-site": "cross-site"}))[0] == 403
+    assert (await site.browse("POST", "/order/drain?member=node2", headers={"origin": "https://evil"}))[0] == 403
     assert site.farm.asked == []
 
-    assert await site.browse("POST", "/order/drain?node=node2") == (303, "/nodes/node2")
-    status, refused = await site.browse("POST", "/order/drain?node=node1")
-    assert (status, "no other node would serve" in refused) == (409, True)
-    assert (await site.browse("POST", "/order/drain?node=node1", force="1"))[0] == 303
-    assert [(asked[0], asked[1], asked[2]) for asked in site.farm.asked] == [
-        ("drain", "node2", False),
-        ("drain", "node1", False),
-        ("drain", "node1", True),
-    ]
+    assert await site.agree("/order/drain?member=node2") == (303, "/nodes/node2")
+    assert site.farm.asked == [("drain", "node2", False, None)]
 
 
 @pytest.mark.parametrize(
@@ -219,7 +210,7 @@ async def test_a_mirror_that_lacks_its_second_replica_is_the_second_answer(site:
     assert (await site.browse("GET", "/mirrors/db"))[0] == 200
 
 
-@pytest.mark.parametrize(("role", "order"), [("primary", "swap"), ("waiting", "prim")])
+@pytest.mark.parametrize(("role", "order"), [("primary", "mirror-switchover"), ("waiting", "mirror-promote")])
 async def test_a_mirror_without_a_module_has_its_commands_on_phones_too(site: Site, role: str, order: str) -> None:
     mirror = MirrorData(
         name="db", role=role, in_sync=role == "primary", directory="/srv/db", why="", wanted=True, serving=True
@@ -229,8 +220,14 @@ async def test_a_mirror_without_a_module_has_its_commands_on_phones_too(site: Si
     await site.sign_in("admin")
     page = await site.page("/mirrors/db")
     # Phones show nothing of the class `opt`, and have a menu instead, but only for modules.
-    assert f'class="button plain small" href="/order/{order}?mirrors=db' in page
-    assert (await site.browse("GET", f"/order/{order}?mirrors=db&node=node1"))[0] == 200
+    assert f'class="button plain small" href="/order/{order}?name=db' in page
+    assert (await site.browse("GET", f"/order/{order}?name=db&node=node1"))[0] == 200
+
+
+async def try_text(site: Site, text: str, path: str = "/configuration", **more: str) -> tuple[int, str]:
+    """Check `text` in the editor, and then try it."""
+    _, page = await site.browse("POST", path, do="check", text=text, **more)
+    return await site.browse("POST", path, **hidden_fields(page) | more, do="try", text=text)
 
 
 async def test_a_changed_configuration_is_checked_then_tried_then_kept(site: Site) -> None:
@@ -241,15 +238,16 @@ async def test_a_changed_configuration_is_checked_then_tried_then_kept(site: Sit
     status, page = await site.browse("POST", "/configuration", do="check", text="# yours\r\n")
     assert (status, "+ # yours" in words(page)) == (200, True)
     assert site.commands == []
-    assert await site.browse("POST", "/configuration", do="try", text="# yours\r\n") == (303, "/configuration")
+    assert (await site.browse("POST", "/configuration", **hidden_fields(page), do="try", text="# typed on"))[0] == 200
+    assert await try_text(site, "# yours\r\n") == (303, "/configuration")
     assert await site.browse("POST", "/configuration", do="confirm") == (303, "/configuration")
 
     assert "nginx" in await site.page("/configuration?module=shop")
     assert (await site.browse("GET", "/configuration?module=other"))[0] == 404
-    for what, status in (("check", 200), ("try", 303)):
-        assert (await site.browse("POST", "/configuration?module=shop", do=what, text="# mine"))[0] == status
+    assert (await try_text(site, "# mine", "/configuration?module=shop"))[0] == 303
     module = {"module": "shop", "module_toml": "# mine", "confirm_s": 120}
-    assert site.commands == [{"farm_toml": "# yours\n", "confirm_s": 120}, {"confirm": True}, module]
+    wanted = [{"farm_toml": "# yours\n", "confirm_s": 120}, {"confirm": True}, module]
+    assert site.commands == [fields | {"based_on": 7} for fields in wanted]
 
 
 async def test_who_types_for_an_hour_stays_signed_in(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -260,7 +258,7 @@ async def test_who_types_for_an_hour_stays_signed_in(site: Site, monkeypatch: py
     for _ in range(3):
         now_s += 1200
         assert (await site.browse("POST", "/configuration", do="check", text="# yours"))[0] == 200
-    assert (await site.browse("POST", "/configuration", do="try", text="# yours"))[0] == 303
+    assert (await try_text(site, "# yours"))[0] == 303
 
 
 async def test_a_page_that_waits_for_a_dead_server_holds_up_no_other_page(tmp_path: Path) -> None:
@@ -273,7 +271,7 @@ async def test_a_page_that_waits_for_a_dead_server_holds_up_no_other_page(tmp_pa
 
     site = Site(tmp_path, [ApiRoute("/v1/nodes/{node}/errands/{errand}", "Errand", silent)])
     await site.sign_in("monitor")
-    waits = asyncio.create_task(site.browse("GET", "/live?at=/nodes/node2/errands/checkup"))
+    waits = asyncio.create_task(site.browse("GET", "/live?at=/nodes/node2/doctor"))
     await is_asked.wait()
     async with asyncio.timeout(30):
         assert (await site.page("/live?at=/")).startswith("data:")
@@ -304,13 +302,13 @@ async def test_a_search_stays_live_without_asking_for_all_events_again(
 async def test_people_get_other_roles_and_programs_a_token(site: Site) -> None:
     await site.sign_in("admin")
     assert "Change monitor" in words(await site.page("/users?name=monitor"))
-    status, page = await site.browse("POST", "/users", name="monitor", role="admin", password="another one")
-    assert (status, "an account of this name" in words(page)) == (409, True)
     status, page = await site.browse("POST", "/users", name="monitor", role="monitor", token="1")
-    assert status == 409
-    assert "an account of this name" in page.partition("Let a program in")[2]
-    assert await site.browse("POST", "/users?name=monitor", name="monitor", role="control") == (303, "/users")
-    status, page = await site.browse("POST", "/users", name="grafana", role="monitor", token="1")
+    assert (status, marked(page.partition("Let a program in")[2], "data-finding")) == (409, ["account-exists"])
+    _, page = await site.browse("POST", "/users?name=monitor", name="monitor", role="control")
+    assert site.guard.accounts["monitor"].role == "monitor", "the form only shows the plan"
+    assert await site.browse("POST", "/order/set-user", **hidden_fields(page)) == (303, "/users")
+    _, page = await site.browse("POST", "/users", name="grafana", role="monitor", token="1")
+    status, page = await site.browse("POST", "/order/set-user", **hidden_fields(page))
     assert status == 200
     (token,) = re.findall(r"Authorization: Bearer ([^<]+)<", unescape(page))
     answer = await site.ask("GET", "/v1/status", {"authorization": f"Bearer {token}"})
@@ -330,10 +328,16 @@ async def test_a_package_goes_to_farmd_whole_and_is_installed_everywhere(tmp_pat
         return {"version": "", "state": "receiving", "of_all": ""}
 
     async def upgrade(request: Request) -> dict[str, Any]:
-        begun.extend([await request.json()] if request.method == "POST" else [])
         return {"version": "7.1", "state": "", "of_all": "node2: installing\nnode2 runs 7.2" if begun else ""}
 
-    paths = [ApiRoute("/v1/upgrade", "Upgrade", upgrade, method) for method in ("GET", "POST")]
+    async def prepare(request: Request, *, sha256: str, everywhere: bool) -> Prepared:
+        async def begin() -> dict[str, Any]:
+            begun.append({"sha256": sha256, "everywhere": everywhere})
+            return {}
+
+        return Prepared(ChangePlan("Upgrade all nodes", ()), begin)
+
+    paths = [ApiRoute("/v1/upgrade", "Upgrade", upgrade), ChangeRoute("/v1/upgrade", "Upgrade", prepare)]
     site = Site(tmp_path, [*paths, ApiRoute("/v1/upgrade/package", "Upgrade", take, "POST")])
     head = b'--xy\r\nContent-Disposition: form-data; name="package"; filename="farmd.deb"\r\n\r\n'
     form = {**OURS, "content-type": "multipart/form-data; boundary=xy"}
@@ -345,8 +349,10 @@ async def test_a_package_goes_to_farmd_whole_and_is_installed_everywhere(tmp_pat
     headers = form | {"cookie": f"__Host-farmd={site.cookies['__Host-farmd']}"}
     assert (await send(site.app, "POST", "/upgrade", headers, head + package[:99]))[0] == 400
     got.clear()
-    status, answer, _ = await send(site.app, "POST", "/upgrade", headers, head + package + b"\r\n--xy--\r\n")
-    assert (status, answer["location"]) == (303, "/upgrade")
+    status, _, page = await send(site.app, "POST", "/upgrade", headers, head + package + b"\r\n--xy--\r\n")
+    assert (status, begun) == (200, [])
+    (action,) = [path for path in marked(page.decode(), "action") if path.startswith("/order/")]
+    assert await site.browse("POST", action, **hidden_fields(page.decode())) == (303, "/upgrade")
     assert "node2: installing node2 runs 7.2" in words(await site.page("/upgrade"))
     assert got == package
     assert begun == [{"sha256": hashlib.sha256(package).hexdigest(), "everywhere": True}]
@@ -371,7 +377,7 @@ async def test_many_servers_fold_into_strips(site: Site) -> None:
     await site.sign_in("control")
     status, page = await site.browse("GET", "/")
     assert (status, page.count("<i class="), "63 of 64 nodes serve" in words(page)) == (200, 64, True)
-    assert (await site.browse("GET", "/order/drain?node=node64"))[0] == 200
+    assert (await site.browse("GET", "/order/drain?member=node64"))[0] == 200
     for one in site.farm.current["members"][1:]:
         one["state"] = "failed"
     site.forget()
@@ -383,16 +389,19 @@ async def test_many_servers_fold_into_strips(site: Site) -> None:
 async def test_a_test_message_is_one_button(tmp_path: Path) -> None:
     asked: list[str] = []
 
-    async def answer(request: Request) -> dict[str, Any]:
-        asked.append(request.url.path)
-        return {"accepted": True, "text": "sent"}
+    async def prepare(request: Request) -> Prepared:
+        async def run() -> dict[str, Any]:
+            asked.append(request.url.path)
+            return {"accepted": True, "text": "sent"}
 
-    site = Site(tmp_path, [ApiRoute("/v1/stories/test", "Operation", answer, "POST")])
+        return Prepared(ChangePlan("Send a test message", ()), run)
+
+    site = Site(tmp_path, [ChangeRoute("/v1/stories/test", "Operation", prepare)])
 
     await site.sign_in("admin")
-    assert "/order/notice" in await site.page("/configuration")
-    assert "Send a test message?" in await site.page("/order/notice")
-    assert await site.browse("POST", "/order/notice") == (303, "/configuration")
+    assert "/order/notify-test" in await site.page("/configuration")
+    assert "Send a test message?" in await site.page("/order/notify-test")
+    assert await site.agree("/order/notify-test") == (303, "/configuration")
     assert asked == ["/v1/stories/test"]
 
 
@@ -462,7 +471,7 @@ async def test_nobody_overwrites_what_he_has_not_seen(tmp_path: Path) -> None:
     page = await site.page("/configuration")
     (seen,) = set(re.findall(r'name="revision" value="(\d+)"', page))
     text = keeper.newest().files.farm_toml
-    first = await site.browse("POST", "/configuration", do="try", revision=seen, text=f"# one\n{text}")
+    first = await try_text(site, f"# one\n{text}", revision=seen)
     assert first == (303, "/configuration")
     assert "admin on node0 is trying a change: farm.toml is changed." in words(await site.page("/configuration"))
     for what in ("try", "check"):
@@ -475,7 +484,7 @@ async def test_nobody_overwrites_what_he_has_not_seen(tmp_path: Path) -> None:
     assert (await site.browse("POST", "/configuration", do="confirm"))[0] == 303
     page = await site.page("/configuration")
     (now,) = set(re.findall(r'name="revision" value="(\d+)"', page))
-    assert (await site.browse("POST", "/configuration", do="try", revision=now, text=f"# two\n{text}"))[0] == 303
+    assert (await try_text(site, f"# two\n{text}", revision=now))[0] == 303
 
 
 async def test_a_change_says_before_which_servers_lose_their_connections(tmp_path: Path) -> None:
@@ -508,9 +517,8 @@ async def test_a_vip_that_another_host_has_is_refused(tmp_path: Path, monkeypatc
     await site.sign_in("admin")
     for last, refused in ((212, False), (213, True)):
         new = f'{text}\n[[vip]]\naddress = "192.0.2.{last}"\n'
-        for what in ("check", "try"):
-            status, page = await site.browse("POST", "/configuration", do=what, text=new)
-            assert ((status == 409), "another host has it" in page) == (refused, refused), page
+        status, page = await try_text(site, new)
+        assert (status, "another host has it" in page) == (409 if refused else 303, refused), page
         if not refused:  # Until a change is confirmed, every other change is refused.
             assert (await site.browse("POST", "/configuration", do="confirm"))[0] == 303
     assert {str(vip) for vip in asked} == {"192.0.2.212", "192.0.2.213"}, "only new ones"
@@ -531,6 +539,8 @@ def test_every_text_is_there_and_is_used() -> None:
 
     assert used - TEXTS.keys() - made == set()
     assert {key for key in TEXTS if key not in used | named and not key.startswith((*made, "count."))} == set()
+    worded = {re.split(r"[._]", key)[1] for key in TEXTS if key.startswith("order.")}
+    assert worded - {name for name, row in CHANGES.items() if row.path} == set()
 
 
 def test_an_upgrade_that_replaces_the_templates_breaks_no_page_of_the_version_that_runs(

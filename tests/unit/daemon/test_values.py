@@ -312,7 +312,7 @@ def test_the_console_has_a_button_that_takes_a_drained_node_back() -> None:
 
     (problem,) = status["problems"]
     assert problem["text"] == "node2 is drained, so it takes no new clients"
-    assert remedy_link(Seen("node1", "", status), "node1", problem) == ("Undrain", "/order/ready?node=node2")
+    assert remedy_link(Seen("node1", "", status), "node1", problem) == ("Undrain", "/order/undrain?member=node2")
 
 
 @pytest.mark.parametrize(("age_s", "order"), [(2, ""), (61, "alone")])

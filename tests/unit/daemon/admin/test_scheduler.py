@@ -14,11 +14,17 @@ from typing import Any
 
 import pytest
 
+from farmd.access import accounts
 from farmd.access.accounts import Account
-from farmd.base.errors import Refused
+from farmd.base.errors import FarmError, Refused
+from farmd.client import read_answer
 from farmd.daemon.admin.scheduler import Scheduler
+from farmd.daemon.runtime.change_route import ChangeRoute
+from farmd.model.changes import CHANGES, ChangeRow
+from farmd.model.plans import Needs, Risk
 from farmd.model.runtime.callers import AccessRole, Caller
-from tests.unit.console.browsing import Site, words
+from tests.unit.console.browsing import Site, hidden_fields, marked, tags, words
+from tests.unit.console.polishing import Polisher
 
 CALL = {"method": "POST", "path": "/v1/members/node2/drain", "body": {}}
 
@@ -74,48 +80,166 @@ def test_an_order_is_given_at_its_time(
         times, told = 0, []
 
 
+class Evening:
+    """The scheduler behind the real console and API, with one change that a test can bend."""
+
+    def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        monkeypatch.setitem(CHANGES, "polish", ChangeRow((), "POST", "/v1/things/{thing}"))
+        self._monkeypatch = monkeypatch
+        self.change = Polisher()
+        self.told: list[tuple[str, str]] = []
+        config: Any = SimpleNamespace(me=SimpleNamespace(name="node1"), state_dir=folder)
+        self.plans = Scheduler(config, self, lambda: self.site.guard.accounts, self._emit)  # type: ignore[arg-type]
+        route = ChangeRoute("/v1/things/{thing}", "Operation", self.change.prepare, least=AccessRole.CONTROL)
+        self.site = Site(folder, [route, *self.plans.routes])
+
+    def _emit(self, kind: str, _: str, data: Mapping[str, Any]) -> None:
+        self.told.append((kind, data.get("finding", "")))
+
+    async def call(self, node: str, method: str, path: str, body: Any, **_: object) -> Any:
+        """The request goes out with the session of the planner, who is signed in."""
+        headers = {"authorization": f"Bearer {self.site.cookies['__Host-farmd']}".replace('"', "")}
+        answer = await self.site.ask(method, path, headers, json.dumps(body).encode())
+        return read_answer(answer.status, answer.body, "farmd")
+
+    async def planned(self) -> list[Any]:
+        return (await self.plans.show()).data
+
+    async def turn_into_night(self) -> None:
+        at_s = self.plans._commands[0].at_s
+        self._monkeypatch.setattr("farmd.daemon.admin.scheduler.time", SimpleNamespace(time=lambda: at_s + 1))
+        await self.plans.poll()
+
+
+HREF = "/order/polish?thing=web"
+LATER = {"later": "1", "at": "02:00"}
+
+
+@pytest.fixture
+def evening(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Evening:
+    return Evening(tmp_path, monkeypatch)
+
+
+async def test_later_needs_the_same_consent_and_keeps_it(evening: Evening) -> None:
+    evening.change.risks = (Risk("stale", "Writes are lost", Needs.CODE), Risk("shiny", "It shines"))
+    ticked = LATER | {"accept.stale": "on"}
+    await evening.site.sign_in("control")
+    assert marked((await evening.site.agree(HREF, **ticked))[1], "data-finding") == ["risk-needs-admin"]
+    await evening.site.sign_in("admin")
+    assert marked((await evening.site.agree(HREF, **LATER))[1], "data-finding") == ["risk-not-accepted"]
+    assert await evening.planned() == []
+
+    assert await evening.site.agree(HREF, **ticked) == (303, "/")
+    assert evening.change.runs == []
+    await evening.turn_into_night()
+    assert (len(evening.change.runs), evening.told) == (1, [])
+
+
+async def test_what_is_refused_now_is_not_planned(evening: Evening) -> None:
+    await evening.site.sign_in("control")
+    form = hidden_fields(await evening.site.page(HREF)) | LATER
+    evening.change.needs_force = True
+    status, page = await evening.site.browse("POST", HREF, **form)
+    assert (status, marked(page, "data-finding"), await evening.planned()) == (409, ["no-held-deletion"], [])
+
+
+@pytest.mark.parametrize(
+    ("by_night", "finding"),
+    [
+        ({"risks": (Risk("shiny", "It shines"),)}, "plan-stale"),
+        ({"basis": "revision 8"}, "plan-stale"),
+        ({"needs_force": True}, "no-held-deletion"),
+    ],
+)
+async def test_a_change_meets_the_gate_again_at_its_time(evening: Evening, by_night: dict, finding: str) -> None:
+    await evening.site.sign_in("control")
+    await evening.site.agree(HREF, **LATER)
+    vars(evening.change).update(by_night)
+    await evening.turn_into_night()
+    assert (evening.change.runs, evening.told) == ([], [("planned.failed", finding)])
+
+
+@pytest.mark.parametrize(("risks", "told"), [((), []), ((Risk("x", "y"),), [("planned.failed", "consent-needed")])])
+async def test_what_release_7227c079_stored_runs_without_any_consent(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, risks: tuple[Risk, ...], told: list[tuple[str, str]]
+) -> None:
+    calls = [{"method": "POST", "path": f"/v1/things/{thing}", "body": {}} for thing in ("a", "b")]
+    stored = {"id": "1", "at_s": 1, "what": "Polish", "by": "admin", "role": "admin", "calls": calls}
+    (tmp_path / "planned.json").write_text(json.dumps([stored]))
+    evening = Evening(tmp_path, monkeypatch)
+    evening.change.risks = risks
+    await evening.site.sign_in("admin")
+    await evening.turn_into_night()
+    assert (len(evening.change.runs), evening.told) == (0 if risks else 2, told)
+
+
+async def test_a_new_account_of_the_same_name_does_not_inherit_a_command(evening: Evening) -> None:
+    await evening.site.sign_in("control")
+    await evening.site.agree(HREF, **LATER)
+    guard = evening.site.guard
+    removed = accounts.without_account(guard.accounts, "control")
+    guard.accounts = accounts.with_account(removed, "control", AccessRole.CONTROL, "another")
+    await evening.turn_into_night()
+    assert (evening.change.runs, evening.told) == ([], [("planned.failed", "")])
+
+
+@pytest.mark.parametrize("at", ["", "25:00"])
+async def test_a_bad_time_is_asked_for_again_also_after_do_it_anyway(evening: Evening, at: str) -> None:
+    site, evening.change.needs_force = evening.site, True
+    await site.sign_in("control")
+    _, page = await site.agree(HREF, anyway="force")
+    for _ in range(2):  # The page that asks for the time has no button that runs the change now.
+        form = hidden_fields(page)
+        status, page = await site.browse("POST", HREF, **{"later": "1"} | form, at=at)
+        (time_field,) = [tag for tag in tags(page) if tag.get("name") == "at"]
+        assert (status, "aria-invalid" in time_field, hidden_fields(page)["later"]) == (409, True, "1")
+    assert (evening.change.runs, await evening.planned()) == ([], [])
+
+    assert await site.browse("POST", HREF, **hidden_fields(page), at="02:00") == (303, "/")
+    await evening.turn_into_night()
+    assert evening.change.runs == [("web", True, 1, None, "", "")]
+
+
 @pytest.mark.parametrize(
     "wrong",
     [
-        {"path": "/v1/status HTTP/1.1\r\nHost: x\r\n\r\nPOST /v1/leave"},
-        {"path": "/v1/x\n"},
-        {"method": "POST /v1/leave HTTP/1.1\r\n\r\nPOST"},
-        {"path": 7},
-        {"body": "x"},
+        {"change": "init"},
+        {"change": "/v1/leave"},
+        {"change": "schedule"},
+        {"order": {"thing": "../leave"}},
+        {"order": {"thing": "web", "password": "sesame"}},
+        {"node": "x HTTP/1.1\r\n\r\nPOST /v1/leave"},
+        {"calls": [CALL]},
     ],
 )
-async def test_nobody_smuggles_a_request_of_roots_into_a_plan(tmp_path: Path, wrong: dict[str, Any]) -> None:
-    site = Site(tmp_path, Night(tmp_path).plans.routes)
+async def test_only_a_change_of_the_table_can_be_planned(evening: Evening, wrong: dict[str, Any]) -> None:
+    await evening.site.sign_in("control")
+    body = {"at": "02:00", "change": "polish", "order": {"thing": "web"}}
+    with pytest.raises(FarmError):
+        await evening.call("node1", "POST", "/v1/planned", body | wrong)
+    await evening.call("node1", "POST", "/v1/planned", body)
+    assert len(await evening.planned()) == 1
 
+
+async def test_the_console_plans_an_order_and_forgets_it(evening: Evening) -> None:
+    site = evening.site
     await site.sign_in("control")
-    headers = {"authorization": f"Bearer {site.cookies['__Host-farmd']}".replace('"', "")}
-    for call, status in ((CALL, 200), (CALL | wrong, 400)):
-        body = json.dumps({"at": "02:00", "what": "x", "calls": [call]}).encode()
-        assert (await site.ask("POST", "/v1/planned", headers, body)).status == status
-
-
-async def test_the_console_plans_an_order_and_forgets_it(tmp_path: Path) -> None:
-    night = Night(tmp_path)
-    site = Site(tmp_path, night.plans.routes)
-
-    await site.sign_in("monitor")
-    assert (await site.browse("POST", "/order/drain?node=node2", later="1", at="02:00"))[0] == 409
-    await site.sign_in("control")
-    assert "Not now, but tonight" in words((await site.browse("GET", "/order/drain?node=node2"))[1])
-    assert (await site.browse("POST", "/order/drain?node=node2", later="1", at="25:00"))[0] == 409
-    assert await site.browse("POST", "/order/drain?node=node2", later="1", at="02:00") == (303, "/")
+    assert await site.agree("/order/drain?member=node2", **LATER) == (303, "/")
     assert site.farm.asked == []
-    (one,) = site.farm.current["planned"] = (await night.plans.show()).data  # type: ignore[typeddict-item]
-    assert (one["what"], one["by"], one["at"][16:]) == ("Drain node2", "control", ":00.000Z")
-    await asyncio.sleep(0.5)  # One look at the cluster serves everybody for so long.
+    (drain,) = site.farm.current["planned"] = await evening.planned()
+    assert (drain["what"], drain["by"], drain["at"][16:]) == ("Drain node2", "control", ":00.000Z")
+
     await site.sign_in("admin")
-    assert await site.browse("POST", "/add/module", name="wiki", text="", later="1", at="03:00") == (303, "/")
-    assert [one["what"] for one in (await night.plans.show()).data[:2] if "wiki" in one["what"]]
-    page = (await site.browse("GET", "/"))[1]
+    _, page = await site.browse("POST", "/add/module", name="wiki", text="x", later="1")
+    assert await site.browse("POST", "/order/configure", **hidden_fields(page), at="03:00") == (303, "/")
+    assert "confirm_s" not in evening.plans._commands[-1].calls[0]["body"], "nobody would keep it at night"
+
+    site.forget()
+    page = await site.page("/")
     assert "Drain node2 (control) Forget it" in words(page)
-    assert f"/order/unplan?node=node1&amp;id={one['id']}&amp;what=Drain%20node2" in page
-    assert (await site.browse("POST", f"/order/unplan?node=node1&id={one['id']}"))[0] == 303
-    assert one["id"] not in [each["id"] for each in (await night.plans.show()).data]
+    (href,) = [href for href in marked(page, "href") if href.startswith("/order/unschedule")]
+    assert await site.agree(href) == (303, "/")
+    assert drain["id"] not in [command["id"] for command in await evening.planned()]
 
 
 @pytest.mark.parametrize("by", ["ops", "ops on node1"])
@@ -125,7 +249,17 @@ async def test_who_was_removed_by_the_evening_has_no_rights_at_night(tmp_path: P
     night.accounts["ops"] = Account("ops", AccessRole.NOBODY, "", 2)
 
     await night.plans.poll()
-    assert [caller for _, _, caller in night.given] == [Caller(by, AccessRole.NOBODY)]
+    assert (night.given, night.told) == ([], ["planned.failed"])
+
+
+@pytest.mark.parametrize(("now", "role"), [("monitor", "monitor"), ("admin", "control")])
+async def test_a_command_has_the_lower_of_its_planners_roles(tmp_path: Path, now: str, role: str) -> None:
+    plan(tmp_path, 1)
+    night = Night(tmp_path)
+    night.accounts["ops"] = Account("ops", AccessRole(now), "", 2)
+
+    await night.plans.poll()
+    assert [caller.role for _, _, caller in night.given] == [role]
 
 
 async def test_an_order_that_is_given_while_another_one_is_planned_stays_given(tmp_path: Path) -> None:
