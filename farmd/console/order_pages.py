@@ -15,7 +15,7 @@ from farmd.console.orders import fields_of, read_order
 from farmd.console.page import MakePage, Page, PageAddress
 from farmd.console.seen import Seen
 from farmd.console.texts import TEXTS, say
-from farmd.console.views.question import back_of, field_of, overrides_of, question_of, with_prediction
+from farmd.console.views.question import back_of, field_of, options_of, overrides_of, question_of, with_prediction
 from farmd.console.visit import ClusterPoller, Visit
 from farmd.findings.catalogue.api import NOT_A_TIME
 from farmd.findings.orders import ChangeOrder
@@ -56,6 +56,7 @@ async def offer_page(visit: Visit, seen: Seen, offer: gate.Offer, action: str = 
         "hidden": {name: text for name, text in fields_of(order).items() if not field or name != f"{field.name}:"},
         "anyway": " ".join(await gate.override_for(visit, seen, offer, overrides_of(order))),
         "asks_for_time": offer.at is not None and offer.failure is not None and NOT_A_TIME.matches(offer.failure),
+        "options": "" if action else printable(options_of(order)),
         "back": back_of(seen, order),
         "action": action,
     }

@@ -6,6 +6,7 @@ A change that is not named here has a page all the same, with the words of its p
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from urllib.parse import quote
@@ -16,7 +17,7 @@ from farmd.console.views.board import Slab, services, slabs
 from farmd.console.views.overview import node_href
 from farmd.console.views.replicas import replica_pair, replica_pairs
 from farmd.diagnosis.outcomes import takes_over
-from farmd.findings.orders import ChangeOrder
+from farmd.findings.orders import SECRET_FIELDS, ChangeOrder
 from farmd.model.answers import PredictionData
 from farmd.model.cluster.nodes import MAX_WEIGHT, MemberChange
 
@@ -27,6 +28,8 @@ _VARIANTS = {
     "configure": ("revision", "third_vote"),
 }
 """The fields with which a change has other words: `[order]` in texts.toml has them as `CHANGE_FIELD`."""
+_IN_EACH_PLAN = ("member", "module", "name", "user", "node", "weight", "based_on", "third_vote")
+"""The fields that the plan, or the page's own field, shows anyway."""
 _FORCE = (("force",),)
 
 
@@ -109,6 +112,18 @@ def field_of(seen: Seen, order: ChangeOrder) -> OrderField | None:
     if order.change == "configure" and "third_vote" in order.fields:
         return OrderField("third_vote", say("command.third_label"), order.fields["third_vote"])
     return None
+
+
+def options_of(order: ChangeOrder) -> str:
+    """Return the fields of `order` beside its subject, one a line and without secrets.
+
+    Anybody can write a link, and a plan need not repeat each field, such as a command's text.
+    """
+    return "\n".join(
+        f"{name} = {'...' if name in SECRET_FIELDS else json.dumps(value, ensure_ascii=False)}"
+        for name, value in order.fields.items()
+        if name not in _IN_EACH_PLAN
+    )
 
 
 def overrides_of(order: ChangeOrder) -> tuple[tuple[str, ...], ...]:

@@ -52,6 +52,7 @@ async def test_a_new_row_has_a_page_for_any_order(tmp_path, polisher):
 
     page = await site.page(href)
     assert (marked(page, "data-step"), marked(page, "data-code")) == (["rub"], ["shiny", "loud"])
+    assert "force = true times = 3" in words(page), "a link hides no option"
     assert ("<script>alert" in page, polisher.runs) == (False, [])
     assert await site.browse("POST", "/order/polish", **hidden_fields(page)) == (303, "/")
     assert polisher.runs == [("web", True, 3, ["a", EVIL], EVIL, "")]
