@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.root, pytest.mark.lab]
 
 
 def _refusal(node: MirrorNode, *words: str) -> dict[str, Any]:
-    return json.loads(node.refused(*words))["data"]
+    return json.loads(node.refused(*words).splitlines()[-1])["data"]
 
 
 def _risks(plan: dict[str, Any]) -> list[str]:
@@ -109,7 +109,8 @@ def test_the_last_release_takes_an_accepted_loss_and_its_agent_gets_the_guard(tm
         if is_farmd_upgraded:
             two.tree = TODAY
             for options in ((), accepted[:2]):
-                assert json.loads(two.run("promote", *options).stderr)["data"]["accept"] == "second-primary"
+                refusal = json.loads(two.run("promote", *options).stderr.splitlines()[-1])
+                assert refusal["data"]["accept"] == "second-primary"
             two.do("promote", *accepted)
         else:
             with two._farmd() as api:

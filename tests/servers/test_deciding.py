@@ -200,7 +200,8 @@ def test_without_a_tiebreaker_the_secondary_says_what_a_person_must_decide(
         for options in ((), ("--yes",), ("--accept", "stale")):
             refused = lab.server(other(node)).run(["farmctl", "--json", "node", "promote", "db", *options])
             assert refused.returncode == ExitCode.REFUSED
-            assert harm is without_cable or json.loads(refused.stderr)["data"]["accept"] == "second-primary"
+            refusal = json.loads(refused.stderr.splitlines()[-1])["data"]
+            assert refusal["finding"] in ("risk-not-accepted", "peer-may-serve")  # Without a cable it has no lease.
         assert state(lab, other(node)) not in SERVES
         if harm is without_power:
             must(lab, other(node), "farmctl", "node", "promote", "db", "--accept", "second-primary")
