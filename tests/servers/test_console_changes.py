@@ -25,15 +25,16 @@ MODULE = f'# {{mark}}\nservices = ["nginx"]\n\n[[vip]]\naddress = "{SITE}"\n\n[[
 
 
 @pytest.fixture(scope="module")
-def farm(module_servers):
-    lab = database.cloned_farm(module_servers)
+def farm(module_servers, package):
+    lab = module_servers(len(NODES), clients=1, packages=database.PACKAGES)
+    database.form_farm(lab, package)
     lab.api("node1").set_user("ops", role="admin", password=PASSWORD)
     return Farm(lab)
 
 
 @pytest.fixture(scope="module")
 def browser(farm, tmp_path_factory):
-    expect.set_options(timeout=120_000)
+    expect.set_options(timeout=90_000)
     yield from chromium_of(farm, tmp_path_factory.mktemp("browser"))
 
 
@@ -81,7 +82,7 @@ def is_refused(person, finding):
 def refusal_of_farmctl(farm, node, *words):
     done = farm.lab.server(node).run(["farmctl", "--json", *words])
     assert done.returncode, done.stdout
-    return json.loads(done.stdout)["data"]["finding"]
+    return json.loads(done.stdout or done.stderr.splitlines()[-1])["data"]["finding"]
 
 
 def modules(farm, node):
@@ -195,6 +196,7 @@ def test_a_removal_that_is_refused_stops_nothing_and_is_not_planned(farm, people
 
 def test_a_database_that_is_stopped_everywhere_does_not_run(farm, person):
     database.add_database(farm.lab)
+    assert runs_postgresql(farm, "node1")
 
     choose(person, "db", "Stop everywhere")
     press(person, "Stop everywhere")
