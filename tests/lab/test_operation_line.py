@@ -9,7 +9,8 @@ import sys
 import pytest
 
 from farmd.findings.catalogue.operations import NODE_NOT_LOST
-from tests.support.lab.sync import codes, farmctl, home, must
+from tests.lab.builds import ROOT, previous_release, started_from, upgrade
+from tests.support.lab.sync import NODES, codes, farmctl, home, must
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
@@ -91,3 +92,22 @@ def test_a_lost_node_is_replaced(make_farm):
 
     logs = "".join(file.read_text() for file in (home(farm, "node1") / "state/operations").iterdir())
     assert (invitation["kind"], invitation["data"]["token"] in logs) == ("Invitation", False)
+
+
+@pytest.mark.long
+def test_an_operation_waits_behind_one_of_the_previous_release(make_farm, begin, tmp_path):
+    with started_from(previous_release(tmp_path / "previous")):
+        farm = make_farm(console=True)
+    upgrade(farm, "node1", ROOT)
+    farm.wait_serving(NODES, seconds=60)
+    farm.lab.api("node3").begin_operation("patch", {"command": f"until [ -e {tmp_path}/go ]; do sleep 0.1; done"})
+
+    rekeying = begin(farm, "node1", "cluster", "rekey", "--yes")
+    farm.wait("it waits", lambda: phases(farm, "node1") == [("patch", "running"), ("rekey", "waiting")], seconds=60)
+    assert phases(farm, "node2") == [("patch", "running")]
+    (tmp_path / "go").touch()
+
+    _, errors = rekeying.communicate(timeout=240)
+    assert rekeying.returncode == 0, errors
+    assert farm.lab.api("node2").operation("patch").data["record"]["phase"] == "done"
+    farm.wait("all know its end", lambda: not any(phases(farm, node) for node in NODES), seconds=60)
