@@ -180,7 +180,7 @@ def deploy(
 def _compare(session: Session, order: ReleaseOrder) -> Steps[list[ChangePlan]]:
     """Yield the files that `order` would change, and return its plan."""
     wanted = {"source": order.source, "owner": order.owner, "is_exact": order.is_unpacked}
-    yield from sync(replace(session, consenter=None), "compare", order.paths or (), **wanted)
+    yield from sync(session, "compare", order.paths or (), **wanted)
     return [follower.plan(session, "deploy", order)]
 
 

@@ -595,7 +595,7 @@ class BusiestClients(TypedDict):
 
 
 class PlannedOperationData(TypedDict):
-    """A planned operation that runs or has stopped, as in `farmd.model.operations.OperationRecord`."""
+    """A planned operation that waits, runs or has stopped, as in `farmd.model.operations.OperationRecord`."""
 
     ident: str
     kind: str
