@@ -512,11 +512,8 @@ class Agent:
         resync from beginning, a `GiveUp` just releases those, without the state machine. The same holds for the
         snapshot of a target.
         """
-        if isinstance(request, GiveUp) and self.own_files.finding:  # Only these files keep the resync from beginning.
-            self.own_files.forget()
-            return
-        if isinstance(request, GiveUp) and self.snapshot.finding and self.core.phase is MirrorPhase.TARGET:
-            self.snapshot.waive()
+        if isinstance(request, GiveUp) and (release := self.release_for_resync()):
+            release()
             return
         answer = asyncio.get_running_loop().create_future()
         self._requests[id(request)] = request, answer
@@ -532,6 +529,12 @@ class Agent:
             raise COMMAND_TIMED_OUT.error(command=name, timeout_s=timeout_s, trouble=self.failure) from error
         finally:
             del self._requests[id(request)]
+
+    def release_for_resync(self) -> Callable[[], None] | None:
+        """Return the function that gives up what alone holds a resync up: own files, or a snapshot. Else None."""
+        if self.own_files.finding:
+            return self.own_files.forget
+        return self.snapshot.waive if self.snapshot.finding and self.core.phase is MirrorPhase.TARGET else None
 
     def _answer_request(self, command: do.RequestDone | do.RequestRefused) -> None:
         """Wake the caller of `submit` with the result or the refusal of its request."""

@@ -154,7 +154,7 @@ class AgentCalls:
         if verb == "resync" and body.rate_bytes_s is not None:
             _refuse_bad_rate(body.rate_bytes_s)
             return
-        if verb in _WITHOUT_CORE:
+        if verb in _WITHOUT_CORE or (body.give_up and agent.release_for_resync()):
             return
         request = VerifyRequest(bool(body.repair)) if verb == "verify" else self._request_for(verb, body)
         await self._refuse_request(verb, body, request, time.monotonic() + REQUEST_S)
