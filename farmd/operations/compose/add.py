@@ -11,7 +11,6 @@ from pathlib import Path
 
 from farmd.apps.account import listening_ports
 from farmd.apps.translation import free_site_port
-from farmd.base.errors import FarmError
 from farmd.base.phrases import listed
 from farmd.base.terminal import printable
 from farmd.compose import reading, translation
@@ -93,13 +92,9 @@ def add_stack(
     plan = ChangePlan(f"Add module {name}", steps, (GUESSED,))
     yield from propose(cluster, plan, changes[name], list(map(printable, notes)))
     source = yield from release.write_release(stack, None)
-    try:
-        first = ReleaseOrder(source=source, is_unpacked=True, check_timeout_seconds=APP_CHECK_S, force=True)
-        deployment = follower.begin(cluster, KIND_NAME, StackOrder(name, replace(first, note=str(folder)), changes))
-    except FarmError:
-        archive.remove_unpacked(source)
-        raise
-    yield from follower.follow(cluster, deployment)
+    first = ReleaseOrder(source=source, is_unpacked=True, check_timeout_seconds=APP_CHECK_S, force=True)
+    order = StackOrder(name, replace(first, note=str(folder)), changes)
+    yield from follower.start(cluster, KIND_NAME, order, lambda: archive.remove_unpacked(source))
     for module in changes:
         operator.offer_module_ports(config, module)
 
