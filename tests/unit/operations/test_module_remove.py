@@ -203,3 +203,18 @@ def test_a_mirror_that_has_not_begun_leaves_the_database_on_its_first_node(clust
 )
 def test_the_node_with_all_data_is_named(status, was, where):
     assert server_with_data({"peer": "node2"}, status, was, "node1").startswith(where)
+
+
+@pytest.mark.parametrize(("newer", "orders"), [("neither", [("stop", "db", "node3")]), (None, [])])
+def test_in_a_cluster_made_by_hand_a_database_runs_on_only_once_its_standby_is_gone(
+    cluster, monkeypatch, newer, orders
+):
+    cluster.farm_toml.with_name(AUTHORITY).unlink()
+    cluster.modules["node3"]["db"], cluster.kept["node3"] = cluster.modules["node2"]["db"], {"db": ["redis"]}
+    cluster.replicas["node3"] = replica("primary", newer)
+    monkeypatch.setattr(module_remove, "put_in_force", lambda *_, **__: cluster.replicas.clear() or ())
+
+    cluster.remove("db")
+
+    assert cluster.orders == orders
+    assert not cluster.farm_toml.with_name("modules").joinpath("db").exists()
