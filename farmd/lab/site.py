@@ -219,8 +219,8 @@ class ReferenceSite:
             list(threads.map(lambda node: self.run(node, script), self.nodes))
 
     def type_in(self, node: str, command: str) -> str:
-        """Run `command` on `node` at a terminal, giving each question its default answer, and return the output."""
-        return self._run_checked(node, command, ["script", "-qec", command, "/dev/null"], "\n" * _MOST_QUESTIONS)
+        """Run `command` on `node` at a terminal, answer each question with yes, and return the output."""
+        return self._run_checked(node, command, ["script", "-qec", command, "/dev/null"], "y\n" * _MOST_QUESTIONS)
 
     def _run_checked(self, node: str, shown: str, argv: list[str], typed: str | None = None) -> str:
         """Run `argv` on `node` with the input `typed`, and return its output. Raises FarmError, naming `shown`, if it
