@@ -18,7 +18,6 @@ from farmd.cli.consent import PlanShown, TerminalConsenter
 from farmd.cli.output import print_note
 from farmd.cli.session import ALL, VERBS, Session, run_on_all_nodes
 from farmd.cli.waiting import Waiting, normalize_durations
-from farmd.findings.catalogue.consent import CONSENT_NEEDED
 from farmd.findings.catalogue.usage import BAD_AFFINITY, COMMAND_IS_FOR_ONE_NODE, COMMAND_IS_LOCAL
 from farmd.model.network.rules import Affinity
 from farmd.model.plans import Consent
@@ -125,22 +124,6 @@ def add_verb(app: typer.Typer, function: Callable[..., None], **listing: Any) ->
     run.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
     run.__doc__ = function.__doc__
     app.command(cls=VerbCommand, **settings)(run)
-
-
-def require_consent(question: str, *, default: bool = False) -> None:
-    """Ask the yes/no `question`, and return only if the user says yes. `default` is the answer for a bare Enter.
-
-    Raises typer.Abort on no, and BadRequest if nobody can answer, as in a script.
-    """
-    try:
-        agreed = typer.confirm(question, default=default, err=True)
-    except typer.Abort:
-        if sys.stdin.isatty():
-            raise
-        print_note("")
-        raise CONSENT_NEEDED.error(what="this command", risks=question, options="--yes") from None
-    if not agreed:
-        raise typer.Abort
 
 
 AffinityOption = Annotated[

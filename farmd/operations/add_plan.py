@@ -54,16 +54,11 @@ def set_aside(standby: str, loses: str) -> list[Risk]:
 
 def propose(cluster: Clients, plan: ChangePlan, text: str, notes: Sequence[str]) -> Steps[None]:
     """Show a module's `text` and the `notes` on it, and get consent to `plan`. Does not return in a dry run."""
-    if not is_dry_run(cluster):
+    if not cluster.is_dry_run:
         yield Progress("plan", text, kind="result")
     for note in notes:
         yield Progress("plan", note, kind="remark")
-    cluster.agree(lambda: replace(plan, details=(plan.details or text) if is_dry_run(cluster) else ""))
-
-
-def is_dry_run(cluster: Clients) -> bool:
-    """Return whether plans are only shown."""
-    return cluster.consenter is not None and cluster.consenter.is_dry_run
+    cluster.agree(lambda: replace(plan, details=(plan.details or text) if cluster.is_dry_run else ""))
 
 
 def _with_module(cluster: Clients, config: Path, staged: Path) -> Mapping[str, Any]:

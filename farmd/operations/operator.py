@@ -20,14 +20,8 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Operator:
-    """The person who started an operation."""
+    """The offers and choices beside a plan. Consent to the plan itself comes from `Clients.agree`."""
 
-    yes: bool
-    """They have agreed beforehand."""
-    is_present: bool
-    """They could answer a question."""
-    agree: Callable[..., None]
-    """Takes a question, and perhaps a `default`. Returns only if they say yes."""
     choose_affinity: Callable[[], Affinity | None]
     """Asks whether the site keeps sessions on its nodes. None if they cannot be asked, or do not want to be."""
     offer_mirror_port: Callable[[Sequence[str], int], None]

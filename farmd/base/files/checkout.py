@@ -60,7 +60,7 @@ def commit_note(folder: Path) -> str:
 
 @dataclass(frozen=True, slots=True)
 class _Rules:
-    """What is ignored in a folder: git's answer, or else the patterns of the ignore files. Paths are absolute."""
+    """The ignore rules of a folder: git's answer, or else the patterns of the ignore files. Paths are absolute."""
 
     has_git_answered: bool = False
     tracked: Collection[str] = ()

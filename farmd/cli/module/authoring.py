@@ -63,7 +63,7 @@ def edit(
     from farmd.config.module.source import copy_folder
     from farmd.config.safekit.package import USERCONFIG, is_package, load_package, parse_settings
     from farmd.config.text_file import decode_anyhow
-    from farmd.operations.add_plan import is_dry_run, plan_staged
+    from farmd.operations.add_plan import plan_staged
 
     folder = _installed_folder(config, module)
     refuse_other_edits(session, config, module)
@@ -89,7 +89,7 @@ def edit(
         if _read_files(folder) != original_files:
             kept = shutil.move(draft, tempfile.mkdtemp(prefix="farmctl-edit-"))
             raise MODULE_EDIT_OVERTAKEN.error(module=module, kept=kept)
-        if is_dry_run(session):
+        if session.is_dry_run:
             with store.prepared(config, draft, macros, module, print_module_warning) as staged:
                 session.agree(lambda: plan_staged(session, config, staged, replaces=False))
         with store.undone_if_refused(config, module):

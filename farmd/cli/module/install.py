@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import os
-import sys
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -18,7 +17,7 @@ from farmd.base.places import DEFAULT_CONFIG
 from farmd.base.terminal import printable
 from farmd.cli.cluster.firewall import offer_for_mirror, offer_for_module
 from farmd.cli.operation import AbortOption, AttachOption, ResumeOption, steered
-from farmd.cli.options import AffinityOption, ModuleArgument, YesOption, ask_affinity, parse_affinity, require_consent
+from farmd.cli.options import AffinityOption, ModuleArgument, YesOption, ask_affinity, parse_affinity
 from farmd.cli.options import ConfigOption as ConfigOption
 from farmd.cli.output import print_note, table
 from farmd.cli.session import Session, verb
@@ -145,18 +144,15 @@ BackupOption = Annotated[
 def terminal_operator(session: Session, yes: bool) -> Operator:
     """Return the `Operator` through which an operation asks its questions of the user at this terminal.
 
-    `yes` is the option --yes: go on, and open firewall ports, without asking.
+    `yes` is the option --yes: open firewall ports without asking.
     """
     operator = Operator(
-        yes=yes,
-        is_present=sys.stdin is not None and sys.stdin.isatty(),
-        agree=require_consent,
         choose_affinity=partial(ask_affinity, session, yes=yes),
         offer_mirror_port=partial(offer_for_mirror, session, yes=yes),
         offer_module_ports=partial(offer_for_module, session, yes=yes),
         check_containers=_check_containers,
     )
-    if session.consenter is not None and session.consenter.is_dry_run:
+    if session.is_dry_run:
         return replace(operator, offer_mirror_port=lambda *_: None, offer_module_ports=lambda *_: None)
     return operator
 

@@ -38,9 +38,9 @@ class Lapse(StrEnum):
     """How far a commit has got when it returns, by a setting of the database."""
 
     UNSYNCED = auto()
-    """It is written. The standby has it if each write waits for the standby."""
+    """A commit is written. The standby has it if each write waits for the standby."""
     UNWRITTEN = auto()
-    """It is in the database's memory, which no mirror sees. A clean stop writes it."""
+    """A commit is in the database's memory, which no mirror sees. A clean stop writes it."""
     UNSAVED = auto()
     """Not even a clean stop keeps it."""
 

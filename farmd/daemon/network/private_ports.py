@@ -32,7 +32,7 @@ _NEWS_BYTES = 1 << 16
 
 @dataclass(frozen=True, slots=True)
 class _InForce:
-    """What the table was last made of. Like the table, it lasts until the next boot."""
+    """The ports from which the table was last made. Like the table, this record lasts until the next boot."""
 
     guards: list[PortGuard] = field(default_factory=list)
     reported: dict[str, list[str]] = field(default_factory=dict)

@@ -28,7 +28,7 @@ from farmd.findings.catalogue.usage import VIP_AMBIGUOUS, VIP_MISSING
 from farmd.model.plans import ChangePlan, PlanStep
 from farmd.model.rolling import APP_CHECK_S, ReleaseOrder
 from farmd.operations import archive, follower
-from farmd.operations.add_plan import GUESSED, is_dry_run, propose
+from farmd.operations.add_plan import GUESSED, propose
 from farmd.operations.apps.plan import module_texts, proxy_change
 from farmd.operations.change import patient_client
 from farmd.operations.clients import Clients
@@ -69,7 +69,7 @@ def add_stack(
     release.refuse_obstacles(stack, name, texts, [vip], accepted)
     mirror = plan_mirror(cluster, config, wanted.other, operator)[0] if wanted.other else {}
     release.require_nodes(cluster, project.engine.name, stack, [wanted.other] if wanted.other else ())
-    if is_dry_run(cluster):
+    if cluster.is_dry_run:
         yield Progress("plan", "no image is fetched or built, so their ports and volumes are left out", kind="remark")
     else:
         stack = yield from release.with_images(project, stack, None, is_first=True)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""No command and no kind of operation changes anything outside the table. tests/acceptance/test_doors.py has the routes."""
+"""No command and no kind of operation is outside the table. tests/acceptance/test_doors.py does that for routes."""
 
 from farmd.cli.command_table import COMMANDS
 from farmd.model.changes import CHANGES, CHANGING_COMMANDS

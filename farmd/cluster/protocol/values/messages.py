@@ -275,7 +275,7 @@ _REQUEST_ID = struct.Struct(">BQI")
 _REQUEST = struct.Struct(">BBBBI")
 """Kind, node, weight, group, `Ask.after`. With weight 1, a drain begins a departure and a ready cancels it."""
 _BUCKET = struct.Struct(">H")
-"""It follows a `_REQUEST` that gives a bucket."""
+"""The bucket's number, which follows a `_REQUEST` that gives a bucket."""
 _VIEW = struct.Struct(">BQQB")
 _CONNECTION = struct.Struct(">16sH16sH")
 _MAC_BYTES, _MAX_MACS = 6, 8

@@ -62,7 +62,7 @@ class _Failure(NamedTuple):
 
 
 class _Shortage(NamedTuple):
-    """What was free on the fullest file system when a resync found no room, and when to try again in any case."""
+    """The room on the fullest file system when a resync found too little, and when to try again in any case."""
 
     free_bytes: int
     free_inodes: int
