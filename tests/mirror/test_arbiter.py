@@ -88,9 +88,12 @@ def test_the_witness_grants_a_claim_only_with_the_keys_of_the_node_that_it_names
 _WAITS_AFTER_THE_CHECK = """
 import asyncio, os
 from farmd.mirror.node.arbitration.readiness import FailoverCheck
-check = FailoverCheck.refuse_swap
+check, calls = FailoverCheck.refuse_swap, []
 async def refuse_swap(self):
     await check(self)
+    calls.append(self)
+    if len(calls) == 1:
+        return  # That was the plan's check.
     open({checked!r}, "w").close()
     while os.path.exists({checked!r}):
         await asyncio.sleep(0.05)

@@ -100,7 +100,8 @@ class AgentCalls:
                 return call.reply(await self._carry_out(verb, body, until_s))
             case CheckVerb(verb, body):
                 await self._check(verb, body)
-                return call.reply(bool(body.give_up and self._warning_of_giving_up()))
+                is_split = self._agent.core.status().split_brain  # Then neither is newer, even if the peer is away.
+                return call.reply(bool(body.give_up and not is_split and self._warning_of_giving_up()))
             case PauseReplica():
                 await self._agent.secondary.pause(call.ms)
                 return {}

@@ -205,7 +205,8 @@ class MirrorNode:
             raise Failed(done.returncode, done.stderr + self.log())
         if verb == "start" and not self.supervised:
             (self.state / "m" / WANTED).unlink(missing_ok=True)
-        first = done.stdout.partition("\n")[0] if verb == "resync" else done.stdout  # It answers again at its end.
+        answers_twice = verb == "resync" and "--dry-run" not in arguments
+        first = done.stdout.partition("\n")[0] if answers_twice else done.stdout
         data: dict[str, Any] = json.loads(first)["data"] if first and code in (0, 3) else {}
         return (data.get("mirror", {}) if verb == "status" else data) | {"stderr": done.stderr}
 
