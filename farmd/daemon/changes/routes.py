@@ -336,15 +336,14 @@ class ConfigurationRoutes(Controller):
             text += f". If farmd is stopped on {listed(serving)}, start it: the change may wait for that"
         return _change_answer(made.new, text + node_notes, changes) | {"later": made.later}
 
-    async def _compare(self, request: Request, body: DifferenceBody) -> Mapping[str, Any]:
+    async def _compare(self, body: DifferenceBody) -> Mapping[str, Any]:
         """Return what a change would alter, even one that only a later step of an operation could make.
 
         With `ask_all`, all nodes check it.
         """
         newest = await asyncio.to_thread(self._coordinator.basis)
         if body.is_removal:
-            check_confirmed(newest)  # farmctl asks this before it drains the node, or stops the module.
-            await self._coordinator.refuse_during_operation(_operation_of(request))
+            check_confirmed(newest)  # A removal asks this before it drains the node, or stops the module.
         view = await self._view()
         files, why = await asyncio.to_thread(self._reviewed_files, body, newest)
         serving = None if view is None else Prediction(self._config, view)
