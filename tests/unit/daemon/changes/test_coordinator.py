@@ -1053,15 +1053,14 @@ async def test_a_trial_changes_nothing_and_leaves_no_lock(cluster: Cluster) -> N
 
 
 async def test_diff_and_apply_name_an_edit_of_the_own_table(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    keeper, request = cluster.keepers["node0"], Mock(**{"state.caller": Caller("ops", AccessRole.ADMIN)})
-    request.state.caller = Caller("ops", AccessRole.ADMIN)
+    keeper = cluster.keepers["node0"]
     await cluster.add_vip("node0", "192.0.2.103", "a VIP")
     api = api_of(keeper)
-    assert (await api._compare(request, DifferenceBody()))["node_edit"] == ""
+    assert (await api._compare(DifferenceBody()))["node_edit"] == ""
     for edit, fate in (('{}api_socket = "other.sock"\n', "is not in force"), ("# more\n{}", "comes into force")):
         keeper.farm_toml.write_text(edit.format(keeper.farm_toml.read_text()))
         said = f"[node] has changed on node0: api_socket. That {fate}"
-        assert said in (await api._compare(request, DifferenceBody()))["node_edit"]
+        assert said in (await api._compare(DifferenceBody()))["node_edit"]
         assert said in (await agreed_change(api))["text"]
 
 
