@@ -363,17 +363,18 @@ def _api() -> Iterator[str]:
 
 
 def routes() -> Iterator[tuple[str, str, str, str]]:
-    """Path, method, role and kind of each `ApiRoute(...)` in the source; only a running daemon has them all."""
+    """Path, method, role and kind of each route in the source; only a running daemon has them all."""
+    usual_methods = {"ApiRoute": "GET", "ChangeRoute": "POST"}
     for file in sorted((ROOT / "farmd" / "daemon").rglob("*.py")):
-        if "ApiRoute(" not in (source := file.read_text()):
+        if "Route(" not in (source := file.read_text()):
             continue
         module, tree = ".".join(file.relative_to(ROOT).with_suffix("").parts), ast.parse(source)
         for call in ast.walk(tree):
-            if isinstance(call, ast.Call) and ast.unparse(call.func) == "ApiRoute":
+            if isinstance(call, ast.Call) and (usual_method := usual_methods.get(ast.unparse(call.func))):
                 given = dict(zip(("path", "kind", "answer", "method", "least"), call.args, strict=False))
                 given |= {str(one.arg): one.value for one in call.keywords}
                 (path,), (kind,) = (_texts(given[name], tree, module) for name in ("path", "kind"))
-                for method in _texts(given.get("method", ast.Constant("GET")), tree, module):
+                for method in _texts(given.get("method", ast.Constant(usual_method)), tree, module):
                     usual = "monitor" if method == "GET" else "admin"
                     role = ast.unparse(given["least"]).rpartition(".")[2].lower() if "least" in given else usual
                     yield re.sub(r":\w+\}", "}", path), method, role.replace("nobody", "anyone"), kind
