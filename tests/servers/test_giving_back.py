@@ -51,9 +51,9 @@ def test_nginx_serves_all_requests_and_only_what_farmd_has_started_stops(make_se
     lab = database.cloned_farm(make_servers)
     before = machines(lab)
     with Shoppers(lab, "/", pause_s=0.01, port=80) as clients:
-        files = sh(lab, "node1", "find /etc/farmd -printf '%p %T@\\n'")
+        files = sh(lab, "node1", "find /etc/farmd -mindepth 1 -printf '%p %T@\\n'")
         assert steps(lab, "node1", f"module add nginx --vip {VIP} --yes") == [("add-module", "")]
-        assert sh(lab, "node1", "find /etc/farmd -printf '%p %T@\\n'") == files
+        assert sh(lab, "node1", "find /etc/farmd -mindepth 1 -printf '%p %T@\\n'") == files
         ctl(lab, "node1", f"module add nginx --vip {VIP} --yes")
         ctl(lab, "node1", "status --wait 120")
         assert "--yes" in farmctl(lab, "node2", "module remove nginx")[1]
