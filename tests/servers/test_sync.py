@@ -203,7 +203,7 @@ def test_the_guide_ends_with_https_on_both_servers(lab, folder):
         assert lab.exec("client1", ["bash", "-c", ask]).stdout == "<h1>Shop</h1>\n"
     assert wait_shown(lab, NODES)
     broken = lab.server("node2").run(["sh", "-c", "echo nonsense > /etc/nginx/conf.d/x.conf; farmctl sync"])
-    assert "nginx -t -q` rejects" in " ".join(broken.stderr.split())
+    assert "rejects the new version on node2" in " ".join(broken.stderr.split())
     must(lab, "node2", "farmctl sync discard; test ! -e /etc/nginx/conf.d/x.conf")
 
 
@@ -214,7 +214,8 @@ def test_a_certificate_of_release_7227c079_is_renewed_after_the_upgrade(lab, pac
         return set(must(lab, node, "grep -ho 'farmctl.*--hook' /etc/letsencrypt/renewal/*.conf").splitlines())
 
     for node in NODES:
-        install(lab, node, recordings.package(recordings.FORMAT_6))
+        shutil.copy(recordings.package(recordings.FORMAT_6), lab.server(node).path("/var/tmp/old.deb"))
+        must(lab, node, "apt-get -qy --allow-downgrades install /var/tmp/old.deb")
         wait_healthy(lab)
     first = wait_shown(lab, NODES)
     must(lab, "node1", f"farmctl cluster certbot -d {NAME} -n --force-renewal {lab.acme}")
@@ -222,7 +223,7 @@ def test_a_certificate_of_release_7227c079_is_renewed_after_the_upgrade(lab, pac
     assert [hooks(node) for node in NODES] == [{"farmctl certbot --hook"}] * 2
 
     lab.server("node1").path("/var/tmp/new.deb").write_bytes(package.read_bytes())
-    must(lab, "node1", "farmctl upgrade /var/tmp/new.deb --yes")
+    must(lab, "node1", "farmctl upgrade /var/tmp/new.deb")
     migrated = {"farmctl cluster certbot --hook"}
     Farm(lab).wait("all hooks are migrated", lambda: all(hooks(node) == migrated for node in NODES), seconds=60)
     wait_healthy(lab)
