@@ -202,14 +202,14 @@ def add_markers(cluster, tables):
     (folder / "site/bad").touch()
     cluster.sync_job = api.begin_sync().data["job"]
     cluster.ask(None, "/v1/sessions", "POST", {"name": "SECRET_of_name", "password": "SECRET_of_password"})
+    tonight = {"at": time.strftime("%H:%M", time.localtime(time.time() + 7200)), "change": "patch", "yes": True}
+    planned = cluster.data("admin", "/v1/planned", "POST", tonight | {"order": {"command": "echo SECRET_of_planned"}})
+    assert planned.get("accepted"), planned
     line = "A=SECRET_of_patch_line; echo SECRET_of_patch_output; test -e " + str(folder / "patched")
     patch = farmctl(farm, "node1", "patch", "--yes", "--within", "1s", "--", line)
     assert "SECRET_of_patch_output" in patch.stdout + patch.stderr, patch.stderr
     cluster.stopped_patch = cluster.ask("monitor", "/v1/status") + cluster.ask("monitor", "/")
     must(farm, "node1", "patch", "--abort", "--yes")
-    call = {"method": "PUT", "path": "/v1/patch/jobs/1", "body": {"command": "echo SECRET_of_planned"}}
-    tonight = {"at": time.strftime("%H:%M", time.localtime(time.time() + 7200)), "what": "tonight", "calls": [call]}
-    assert cluster.data("admin", "/v1/planned", "POST", tonight)["accepted"]
     cluster.ask("control", "/v1/checkup", "POST")
     cluster.ask("control", "/v1/restarts/broken", "POST", {"force": True})
     farm.wait("a mail has a hidden cause", lambda: any(HIDDEN in mail for mail in cluster.mails), seconds=180)
