@@ -66,7 +66,7 @@ def choose(person, module, link, node="node1"):
     """Follow a link in the menu of a module's page."""
     person.go(f"/modules/{module}", node)
     person.page.locator("header .menu summary", has_text="More").click()
-    person.page.get_by_role("link", name=link).click()
+    person.page.get_by_role("link", name=link, exact=True).click()
 
 
 def plan_for_the_night(person, at="02:00"):
