@@ -145,7 +145,7 @@ def test_filtered_events_stay_live_and_a_node_has_only_its_own_buttons(farm, per
     expect(person.page.get_by_role("link", name="Undrain").first).to_have_attribute("href", re.compile("node3"))
     person.go("/nodes/node2")
     expect(headings(person).first).to_have_text("node2 serves")
-    assert person.page.locator('a[href^="/order/"]:not([href$="node2"])').count() == 0
+    assert person.page.locator('a[href^="/order/"]:not([href*="=node2"])').count() == 0
     assert person.page.get_by_role("link", name="Undrain").count() == 0
 
 
@@ -203,9 +203,15 @@ def test_a_node_that_is_cut_off_claims_no_outage_and_learns_of_a_sign_out_when_i
         text = person.page.inner_text("main")
         assert not re.findall(OUTAGE, text), text
 
+    person.reads("Live from node1")
+    cookie = cookie_of(person.page)
     sign_out(elsewhere)
+    farm.wait("node2 has signed it out", lambda: bool(farm.first_event("node2", "user.logged_out", after=0)))
+    assert admits(browser, url(farm, "node1"), cookie)
     farm.lab.heal()
-    person.page.get_by_label("Password").wait_for(timeout=20_000)  # Sooner than the comparison with a random node.
+    # Sooner than the comparison with a random node.
+    farm.wait("node1 knows it", lambda: not admits(browser, url(farm, "node1"), cookie), seconds=20)
+    expect(person.page.get_by_label("Password")).to_be_visible()
 
 
 def test_a_removed_user_gets_nothing_more_while_another_one_reads_the_same_page(farm, browser, person):
