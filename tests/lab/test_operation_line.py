@@ -50,9 +50,10 @@ def test_a_removal_waits_behind_a_patch_and_the_last_nodes_get_new_keys(make_far
     unanswered = refusal(farm, "node2", "node", "remove", "node3")
     assert (unanswered["finding"], unanswered["values"]["plan"]) == ("consent-needed", plan)
 
-    patch = begin(farm, "node1", "patch", "--", f"until [ -e {tmp_path}/go ]; do sleep 0.1; done")
+    # It begins with node1. Without systemd, a farmd that restarts would forget the command that runs on its node.
+    patch = begin(farm, "node3", "patch", "--", f"until [ -e {tmp_path}/go ]; do sleep 0.1; done")
     farm.wait("the patch runs", lambda: phases(farm, "node2") == [("patch", "running")], seconds=60)
-    cancelled = begin(farm, "node3", "patch", "--", f"touch {tmp_path}/cancelled")
+    cancelled = begin(farm, "node1", "patch", "--", f"touch {tmp_path}/cancelled")
     assert "waits in line" in cancelled.stderr.readline()
     removal = begin(farm, "node2", "node", "remove", "node3", "--yes")
     assert "waits in line" in next(line for line in removal.stderr if line.startswith("farmctl:"))
