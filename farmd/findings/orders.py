@@ -11,7 +11,7 @@ from urllib.parse import quote
 from farmd.base.errors import FarmError
 from farmd.findings.catalogue.api import NO_SUCH_PATH
 from farmd.findings.catalogue.orders import NO_SUCH_CHANGE, NODE_HAS_NO_PLANS, NOT_A_NAME_IN_ORDER, ORDER_INCOMPLETE
-from farmd.model.changes import CHANGES, ChangeRow, plan_path
+from farmd.model.changes import CHANGES, KnownChange, plan_path
 from farmd.model.plans import Consent
 
 SECRET_FIELDS = frozenset(("password", "key"))
@@ -39,7 +39,7 @@ class ChangeOrder:
     """The node that is to plan and run it; "" for the node that is asked."""
 
     @property
-    def row(self) -> ChangeRow:
+    def row(self) -> KnownChange:
         """Its row of the table. Raises NotFound if there is none with a route."""
         row = CHANGES.get(self.change)
         if row is None or not row.path:

@@ -18,7 +18,7 @@ from urllib.parse import quote
 OPERATIONS = "/v1/operations"
 
 
-class ChangeRow(NamedTuple):
+class KnownChange(NamedTuple):
     """A row of the table."""
 
     commands: tuple[str, ...]
@@ -48,17 +48,17 @@ def plan_path(path: str) -> str:
     return path.replace("/v1/", "/v1/plans/", 1)
 
 
-def _at_once(route: str, *commands: str, **fixed: str) -> ChangeRow:
+def _at_once(route: str, *commands: str, **fixed: str) -> KnownChange:
     method, path = route.split()
-    return ChangeRow(commands, method, path, fixed=fixed)
+    return KnownChange(commands, method, path, fixed=fixed)
 
 
-def _planned(kind: str, *commands: str) -> ChangeRow:
-    return ChangeRow(commands, "POST", OPERATIONS, kind)
+def _planned(kind: str, *commands: str) -> KnownChange:
+    return KnownChange(commands, "POST", OPERATIONS, kind)
 
 
-def _in_farmctl(*commands: str) -> ChangeRow:
-    return ChangeRow(commands)
+def _in_farmctl(*commands: str) -> KnownChange:
+    return KnownChange(commands)
 
 
 _MODULE = "POST /v1/modules/{module}/{verb}"

@@ -5,7 +5,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import http.client
+import json
 import os
+import socket
 import subprocess
 import sys
 import threading
@@ -332,3 +335,16 @@ def farmctl_command(*arguments: str) -> list[str]:
 def clean_environment(**more: str) -> dict[str, str]:
     kept = {name: value for name, value in os.environ.items() if not name.startswith(("FARMCTL_", "NO_COLOR"))}
     return kept | {"PYTHONPATH": str(ROOT), "TZ": "UTC"} | more
+
+
+def ask(farm: Served, method: str, target: str, body: bytes | None = None) -> tuple[int, dict[str, Any]]:
+    connection = http.client.HTTPConnection("localhost", timeout=20)
+    connection.sock = socket.socket(socket.AF_UNIX)
+    connection.sock.connect(str(farm.path))
+    try:
+        connection.request(method, target, body)
+        response = connection.getresponse()
+        assert response.getheader("content-type") == "application/json"
+        return response.status, json.loads(response.read())
+    finally:
+        connection.close()

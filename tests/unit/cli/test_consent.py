@@ -18,7 +18,7 @@ from farmd.model.plans import ChangePlan, Consent, PlanStep, Risk
 from farmd.operations import clock
 from farmd.operations.clients import Clients
 from tests.unit.cli.failing import fails
-from tests.unit.daemon.api.test_server import ask
+from tests.unit.fake_farmd import ask
 
 ALONE = ["undrain", "node1", "--alone"]
 COSTLY = ChangePlan("Reload", (PlanStep("reload", "It reloads"),), (Risk("costly", "It costs"),))

@@ -15,7 +15,7 @@ from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.api import NO_SUCH_PATH
 from farmd.findings.catalogue.upload_folders import UPLOADS_DELETION_HELD
 from farmd.findings.orders import ChangeOrder
-from farmd.model.changes import CHANGES, ChangeRow
+from farmd.model.changes import CHANGES, KnownChange
 from farmd.model.plans import Needs, Risk
 from farmd.model.runtime.callers import AccessRole
 from tests.unit.console.browsing import Site, hidden_fields, marked, tags, words
@@ -28,7 +28,7 @@ HREF = "/order/polish?thing=web"
 
 @pytest.fixture
 def polisher(monkeypatch):
-    monkeypatch.setitem(CHANGES, "polish", ChangeRow((), "POST", "/v1/things/{thing}"))
+    monkeypatch.setitem(CHANGES, "polish", KnownChange((), "POST", "/v1/things/{thing}"))
     return Polisher()
 
 

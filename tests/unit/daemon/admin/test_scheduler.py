@@ -20,7 +20,7 @@ from farmd.base.errors import FarmError, Refused
 from farmd.client import read_answer
 from farmd.daemon.admin.scheduler import Scheduler
 from farmd.daemon.runtime.change_route import ChangeRoute
-from farmd.model.changes import CHANGES, ChangeRow
+from farmd.model.changes import CHANGES, KnownChange
 from farmd.model.plans import Needs, Risk
 from farmd.model.runtime.callers import AccessRole, Caller
 from tests.unit.console.browsing import Site, hidden_fields, marked, tags, words
@@ -84,7 +84,7 @@ class Evening:
     """The scheduler behind the real console and API, with one change that a test can bend."""
 
     def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setitem(CHANGES, "polish", ChangeRow((), "POST", "/v1/things/{thing}"))
+        monkeypatch.setitem(CHANGES, "polish", KnownChange((), "POST", "/v1/things/{thing}"))
         self._monkeypatch = monkeypatch
         self.change = Polisher()
         self.told: list[tuple[str, str]] = []

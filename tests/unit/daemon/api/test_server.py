@@ -3,14 +3,10 @@
 
 from __future__ import annotations
 
-import http.client
-import json
 import logging
-import socket
 import threading
 import time
 from datetime import datetime
-from typing import Any
 from unittest.mock import MagicMock
 
 import pytest
@@ -18,20 +14,7 @@ import pytest
 from farmd.base import errors
 from farmd.base.errors import ConfigError, FarmError, Problem
 from farmd.daemon.api.server import HTTP_STATUS
-from tests.unit.fake_farmd import Served, farm_status
-
-
-def ask(farm: Served, method: str, target: str, body: bytes | None = None) -> tuple[int, dict[str, Any]]:
-    connection = http.client.HTTPConnection("localhost", timeout=20)
-    connection.sock = socket.socket(socket.AF_UNIX)
-    connection.sock.connect(str(farm.path))
-    try:
-        connection.request(method, target, body)
-        response = connection.getresponse()
-        assert response.getheader("content-type") == "application/json"
-        return response.status, json.loads(response.read())
-    finally:
-        connection.close()
+from tests.unit.fake_farmd import Served, ask, farm_status
 
 
 def test_every_answer_has_the_same_envelope(farm: Served) -> None:
