@@ -42,11 +42,6 @@ class OrderField:
     value: object
     most: int | None = None
 
-    @property
-    def form_name(self) -> str:
-        """Its name in the form."""
-        return self.name if self.most is None else f"{self.name}:"
-
 
 @dataclass(frozen=True, slots=True)
 class Preview:

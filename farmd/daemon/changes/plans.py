@@ -111,8 +111,7 @@ def _risks_without_majority(draft: RevisionDraft) -> Iterator[Risk]:
 def _sentences(finding: Finding) -> str:
     """Return the text and the remedy of the warning `finding` on one line."""
     remedy = "; ".join(line.strip() for line in finding.remedy.splitlines())
-    separator = " " if finding.text.endswith(":") else ". "
-    return separator.join(filter(None, (finding.text, remedy)))
+    return ". ".join(filter(None, (finding.text, remedy)))
 
 
 def _module_names(config: FarmConfig) -> set[str]:

@@ -365,7 +365,7 @@ NEW_MIRROR_RESTARTS = warning(
 )
 WEIGHTS_REPLACED = warning(
     "change-replaces-weights",
-    "This replaces weights from `farmctl node weight`. No undo restores them; these commands do:",
+    "This replaces weights from `farmctl node weight`. No undo restores them, but the following commands do",
     "{commands}",
 )
 NODE_TABLE_NOT_IN_FORCE = warning(
