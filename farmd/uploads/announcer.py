@@ -96,7 +96,10 @@ class ChangeAnnouncer:
     def step(self) -> None:
         """Wait up to a second for changes, and announce the due ones. Raises FolderReplaced, MostFilesMissing."""
         timeout_s = _OPEN_POLL_S if self._open_since_s or self._guard.is_waiting else _IDLE_POLL_S
-        if select.select([] if self.is_blind else [self._watch], [], [], timeout_s)[0]:
+        waiting = select.poll()
+        if not self.is_blind:
+            waiting.register(self._watch, select.POLLIN)
+        if waiting.poll(1000 * timeout_s):
             time.sleep(_GATHER_S)
         now_s = time.monotonic()
         if not self._folder.is_same():
