@@ -136,7 +136,7 @@ def _set_password(session: Session, name: str, from_stdin: bool, **settings: Any
     from farmd.access.secrets import new_password
 
     typed = ""
-    if session.consenter is not None and session.consenter.is_dry_run:
+    if session.is_dry_run:
         pass  # The plan is the same for each password.
     elif sys.stdin.isatty():
         typed = typer.prompt("Password (empty: farmd makes one)", default="", show_default=False, hide_input=True)

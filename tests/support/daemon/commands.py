@@ -19,3 +19,8 @@ def backend_of(report: EngineReport, call: AsyncMock, config: FarmConfig = FARM)
     nodes = MagicMock(call=call)
     departure = Departure(engine, config, MagicMock(), nodes=nodes)
     return DaemonBackend(MagicMock(), MagicMock(), config, engine, None, departure, nodes, AsyncMock()), engine.ask
+
+
+async def carried_out(planning):
+    """The answer of the change that the coroutine `planning` prepares."""
+    return await (await planning).run()

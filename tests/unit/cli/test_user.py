@@ -51,7 +51,7 @@ def test_no_token_replaces_a_password_and_no_password_a_token(old: str, new: str
 
 @pytest.mark.parametrize("given", [b"two words \n", b"two words ", "two words \r\n".encode("utf-16")])
 def test_a_password_on_standard_input_loses_only_its_line_end(monkeypatch: pytest.MonkeyPatch, given: bytes) -> None:
-    session = MagicMock(json=False)
+    session = MagicMock(json=False, is_dry_run=False)
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(given)))
     user.password(session, "screen", from_stdin=True)
 

@@ -11,7 +11,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from farmd.daemon.farm_backend import disk_findings
-from tests.support.daemon.commands import backend_of
+from tests.support.daemon.commands import backend_of, carried_out
 from tests.unit import farms
 
 
@@ -32,6 +32,6 @@ async def test_a_drain_says_that_a_full_disk_may_not_keep_it(monkeypatch: pytest
     monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_flag=0, f_bavail=free_blocks, f_frsize=4096))
     monkeypatch.setattr("farmd.daemon.runtime.engine_client.EngineClient.submit", AsyncMock())
     backend, _ = backend_of(farms.report(farms.view()), AsyncMock())
-    text = (await backend.drain("node2", force=True, reason=None))["text"]
+    text = (await carried_out(backend.drain("node2", force=True, reason=None)))["text"]
     assert text.startswith("node2 takes no new clients")
     assert ("a restart of all nodes may undo this command" in text) == (free_blocks == 0)

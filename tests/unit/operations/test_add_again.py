@@ -49,7 +49,7 @@ def folder(tmp_path, monkeypatch):
 
 def add(folder, agree=None, plan=PLAN, **options):
     """Add nginx, and return the lines that are shown."""
-    cluster = MagicMock(consenter=None, agree=agree or MagicMock())
+    cluster = MagicMock(is_dry_run=False, agree=agree or MagicMock())
     client = cluster.patient().client()
     client.modules().data = {"modules": [{"name": "nginx", "mode": "farm", "vips": ["192.0.2.77"]}]}
     client.plan_module().data = {"text": plan, "notes": []}

@@ -187,8 +187,8 @@ def test_only_a_verdict_follows_a_change_that_waits_for_one(
             asyncio.run(agreed_change(api, **body))
     for body in removals:
         with raises_kind(AWAITS_CONFIRMATION, number=1, by="ops"):
-            asyncio.run(api._compare(request, DifferenceBody(**body)))
-    asyncio.run(api._compare(request, DifferenceBody()))
+            asyncio.run(api._compare(DifferenceBody(**body)))
+    asyncio.run(api._compare(DifferenceBody()))
     assert 0 < asyncio.run(api._current(request))["confirm_left_s"] < 60
 
     assert asyncio.run(agreed_change(api, **verdict))["revision"] == 2

@@ -2,7 +2,7 @@
 """No change sends a database's clients to several nodes unless it is declared fit for that. What runs may stay."""
 
 import asyncio
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -43,7 +43,7 @@ def test_a_rule_for_a_database_is_refused_by_apply_its_dry_run_and_a_reload(tmp_
     with raises_kind(DATABASE_SPREAD, port=5432):
         order(cluster, farm_toml=text)
     with raises_kind(DATABASE_SPREAD, port=5432):
-        asyncio.run(api_of(cluster.keepers["node0"])._compare(Mock(), DifferenceBody(farm_toml=text)))
+        asyncio.run(api_of(cluster.keepers["node0"])._compare(DifferenceBody(farm_toml=text)))
     before = reader.load(file)
     file.write_text(file.read_text() + text.removeprefix(cluster.files("node0").farm_toml))
     with raises_kind(DATABASE_SPREAD, port=5432):

@@ -26,6 +26,7 @@ from farmd.model.cluster.view import weights_table
 from tests.raising import raises_kind, raises_variant
 from tests.support.daemon.commands import (
     backend_of,
+    carried_out,
 )
 from tests.support.daemon.coordinator import Cluster
 from tests.support.daemon.preflight import FARM, ONE, THREE, TWO, seen
@@ -43,19 +44,24 @@ async def test_only_the_drain_of_its_owner_says_that_a_modules_connections_end(
     view = replace(view, weights=(view.weights[0], weights_table({TWO: 100})))
     backend, _ = backend_of(farms.report(view), AsyncMock())
     monkeypatch.setattr(backend, "_submit_command", AsyncMock(side_effect=lambda text, _: {"text": text}))
-    text = (await backend.drain(node, force=True, reason=None))["text"]
+    text = (await carried_out(backend.drain(node, force=True, reason=None)))["text"]
     assert ("module heavy over, the move ends the module's connections" in text) == (node == "node2")
 
 
 async def test_a_drain_that_is_refused_here_goes_to_the_node_which_knows_its_modules() -> None:
     call = AsyncMock(return_value=MagicMock(data={"accepted": True, "text": "node2 takes no new clients"}))
     backend, _ = backend_of(seen({}, drained=frozenset({ONE, THREE})), call)
-    assert (await backend.drain("node2", force=False, reason="fan"))["text"] == "node2 takes no new clients"
-    call.assert_awaited_once_with("node2", "POST", "/v1/members/node2/drain", {"reason": "fan"})
+    assert (await carried_out(backend.drain("node2", force=False, reason="fan")))[
+        "text"
+    ] == "node2 takes no new clients"
+    assert [asked.args for asked in call.await_args_list] == [
+        ("node2", "POST", "/v1/plans/members/node2/drain", {}),
+        ("node2", "POST", "/v1/members/node2/drain", {"reason": "fan"}),
+    ]
 
     call.side_effect = _SILENT
     with raises_variant(LAST_NODE):
-        await backend.drain("node2", force=False, reason=None)
+        await carried_out(backend.drain("node2", force=False, reason=None))
 
 
 @pytest.mark.parametrize("role", [Role.NODE, Role.WITNESS])
@@ -63,17 +69,17 @@ async def test_ready_calls_a_server_back_that_has_left(role: Role) -> None:
     config = replace(FARM, members=tuple(replace(one, role=role) if one.id == TWO else one for one in FARM.members))
     call = AsyncMock()
     backend, ask = backend_of(seen({TWO: MemberState.LEFT}), call, config)
-    await backend.ready("node2")
+    await carried_out(backend.ready("node2"))
     call.assert_awaited_once_with("node2", "POST", "/v1/members/node2/ready", {})
     assert ask.await_count == (role is Role.NODE), "a node may have been drained, too"
 
     call.side_effect = _SILENT
     with raises_kind(CANNOT_CALL_BACK, node="node2"):
-        await backend.ready("node2")
+        await carried_out(backend.ready("node2"))
 
     call.side_effect = error_of("config", "farm.toml:39:9", "this is not TOML", "Correct the line")
     with pytest.raises(FarmError, match=r"node2: farm.toml:39:9: this is not TOML. Correct the line"):
-        await backend.ready("node2")
+        await carried_out(backend.ready("node2"))
 
 
 async def test_a_weight_is_not_set_for_a_module_that_one_node_serves_alone(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -83,9 +89,9 @@ async def test_a_weight_is_not_set_for_a_module_that_one_node_serves_alone(monke
     monkeypatch.setattr("farmd.daemon.runtime.engine_client.EngineClient.submit", ordered := AsyncMock())
     backend, _ = backend_of(seen({}), AsyncMock(), replace(FARM, groups=groups))
 
-    assert (await backend.set_weight("node3", 50, None))["text"] == "node3 has the weight 50"
+    assert (await carried_out(backend.set_weight("node3", 50, None)))["text"] == "node3 has the weight 50"
     with raises_kind(WEIGHT_HAS_NO_EFFECT, groups=["db"]):
-        await backend.set_weight("node3", 50, "db")
+        await carried_out(backend.set_weight("node3", 50, "db"))
 
     assert [call.args[0].group for call in ordered.await_args_list] == [0, 2]
 
@@ -106,7 +112,11 @@ def test_an_order_must_leave_a_node_that_serves_after_the_undo(
 
     def give(report: EngineReport) -> None:
         backend, _ = backend_of(report, AsyncMock(), config)
-        asyncio.run(backend.drain("node0", False, None) if order == "drain" else backend.set_weight("node0", 0, None))
+        asyncio.run(
+            carried_out(backend.drain("node0", False, None))
+            if order == "drain"
+            else carried_out(backend.set_weight("node0", 0, None))
+        )
 
     give(seen({}))
     with raises_kind(UNSERVED_AFTER_UNDO):
@@ -131,5 +141,5 @@ async def test_orders_that_are_never_refused_do_not_wait_for_the_archive(monkeyp
     monkeypatch.setattr("farmd.daemon.runtime.engine_client.EngineClient.submit", AsyncMock())
     monkeypatch.setattr("farmd.daemon.farm_backend.after_undo", lambda _: pytest.fail("the archive was read"))
     backend, _ = backend_of(seen({}), AsyncMock())
-    await backend.drain("node2", force=True, reason=None)
-    await backend.set_weight("node2", 50, None)
+    await carried_out(backend.drain("node2", force=True, reason=None))
+    await carried_out(backend.set_weight("node2", 50, None))

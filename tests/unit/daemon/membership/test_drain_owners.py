@@ -13,6 +13,7 @@ from farmd.cluster.protocol.values.requests import Drain
 from farmd.daemon.farm_backend import DaemonBackend
 from farmd.daemon.membership.drain_owners import DrainOwners
 from farmd.daemon.runtime.events import EventLog
+from tests.support.daemon.commands import carried_out
 from tests.unit import farms
 from tests.unit.fake_engine import FakeEngine
 from tests.unit.waiting import until
@@ -74,7 +75,7 @@ class Cluster:
             self.events[at].append("drain.requested", "drain", {"member": "node2", "reason": None})
             await self.submit(Drain(farms.NODES[1]), is_lasting=True)
         else:
-            await self.backends[at].drain("node2", True, owner or None, owner)
+            await carried_out(self.backends[at].drain("node2", True, owner or None, owner))
 
     async def patch_ends_drain(self, at="node1"):
         answer = await self.backends[at].end_own_drain("node2", "patch")
@@ -102,7 +103,7 @@ async def test_it_ends_its_own_drain_from_another_node_after_a_restart(cluster):
 async def test_a_persons_drain_stays(cluster, history, at):
     for step in history.split():
         if step == "undrain":
-            await cluster.backends["node1"].ready("node2")
+            await carried_out(cluster.backends["node1"].ready("node2"))
         else:
             await (cluster.drain(at) if step == "person" else cluster.drain("node1", "patch"))
 
@@ -111,7 +112,7 @@ async def test_a_persons_drain_stays(cluster, history, at):
 
 async def test_a_persons_earlier_drain_does_not_keep_a_later_patch_from_ending_its_own(cluster):
     await cluster.drain("node2")
-    await cluster.backends["node1"].ready("node2")
+    await carried_out(cluster.backends["node1"].ready("node2"))
     await cluster.drain("node1", "patch")
 
     assert await cluster.patch_ends_drain()

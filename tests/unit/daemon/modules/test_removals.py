@@ -37,7 +37,7 @@ class Daemons:
             own.make_up_for_missed()
 
     def _fetcher(self, source):
-        async def call(target, *_):
+        async def call(target, *_, **__):
             if {source, target} & self.cluster.away:
                 raise PeerError(target, "it is away", "Wait")
             return SimpleNamespace(data=await self.removals[target]._give())
@@ -45,7 +45,7 @@ class Daemons:
         return call
 
     def _sender(self, source):
-        async def call_all(_method, _path, body):
+        async def call_all(_method, _path, body, **__):
             for target in self.removals.keys() - self.cluster.away if source not in self.cluster.away else ():
                 await self.removals[target]._take(ListBody(**body))
 

@@ -38,7 +38,7 @@ from farmd.model.network.rules import Group
 from farmd.operations.drain import leave_for_shutdown
 from farmd.registers.files import FolderStore
 from tests.raising import raises_kind, raises_variant
-from tests.support.daemon.commands import backend_of
+from tests.support.daemon.commands import backend_of, carried_out
 from tests.support.daemon.coordinator import Cluster
 from tests.support.daemon.preflight import FARM, ONE, THREE, TWO, check_served, seen
 from tests.unit import farms
@@ -59,7 +59,7 @@ def leave(report: EngineReport, config: FarmConfig, call: AsyncMock | None = Non
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(backend.departure, "begin", MagicMock())
         patch.setattr(backend.departure, "has_drained", AsyncMock())
-        asyncio.run(backend.leave(force, 0))
+        asyncio.run(carried_out(backend.leave(force, 0)))
 
 
 def test_a_new_gateway_must_answer_in_profile_available(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -173,7 +173,7 @@ def test_a_weight_is_judged_by_the_view_that_it_brings(monkeypatch: pytest.Monke
 
     def weigh(view: View | None, node: str, weight: int) -> None:
         backend, _ = backend_of(farms.report(view), AsyncMock())
-        asyncio.run(backend.set_weight(node, weight, None))
+        asyncio.run(carried_out(backend.set_weight(node, weight, None)))
 
     with raises_variant(ONLY_DRAINED_WEIGHTS, node="node2", group="default"):
         weigh(weighted({ONE: 100}, ONE, TWO), "node2", 100)
@@ -186,7 +186,7 @@ async def test_drained_nodes_that_serve_for_an_absent_one_need_its_weight(monkey
     monkeypatch.setattr("farmd.daemon.runtime.engine_client.EngineClient.submit", AsyncMock())
     backend, _ = backend_of(seen({THREE: MemberState.FAILED}, frozenset({ONE, TWO})), AsyncMock())
     with raises_variant(LAST_NODE, group="default"):
-        await backend.set_weight("node3", 0, None)
+        await carried_out(backend.set_weight("node3", 0, None))
 
 
 @pytest.mark.parametrize("is_asked", [True, False])
@@ -215,4 +215,4 @@ def test_a_leave_says_whether_the_node_still_gets_clients(
     backend, _ = backend_of(seen({}), AsyncMock())
     monkeypatch.setattr(backend.departure, "_write_mark", AsyncMock())
 
-    assert says in asyncio.run(backend.leave(True, 60))["text"]
+    assert says in asyncio.run(carried_out(backend.leave(True, 60)))["text"]
