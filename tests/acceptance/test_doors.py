@@ -152,9 +152,8 @@ OTHER_ROUTES = {
     "sign in and out": "POST sessions, DELETE session, POST openid, POST openid/session",
     "pass a request on": "POST nodes/{node}/{path}, PUT nodes/{node}/{path}, DELETE nodes/{node}/{path}",
     "begin a change of the table, with its plan and its check of consent": """
-        POST members/{member}/ready, POST plans/members/{member}/ready, POST members/{member}/remove,
-        POST plans/members/{member}/remove, POST restarts/{module}, POST plans/restarts/{module},
-        POST applications/{application}/deployments""",
+        POST members/{member}/ready, POST plans/members/{member}/ready, POST restarts/{module},
+        POST plans/restarts/{module}, POST applications/{application}/deployments""",
     "are steps of a change that has its consent": """
         PUT applications/{application}/secrets, DELETE applications/{application}/secrets,
         PUT applications/{application}/secrets/proposal, POST applications/{application}/secrets/proposal,

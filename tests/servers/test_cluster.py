@@ -209,7 +209,9 @@ def test_the_last_of_three_servers_serves_when_it_is_told_to(lab: Lab) -> None:
 def test_a_removal_reports_its_steps_and_the_server_is_refused(lab: Lab) -> None:
     api = Client(lab.server("node1").path("/run/farmd/api.sock"), timeout_s=30)
     with nobody_notices(lab, but="node3"):
-        api._call("POST", "/v1/members/node3/remove", "Operation", {"yes": True})
+        api._call(
+            "POST", "/v1/operations", "OperationProgress", {"kind": "remove", "order": {"node": "node3"}, "yes": True}
+        )
         removal = ended(lab, lambda: api._call("GET", "/v1/errands/removal", "Errand"))
         Farm(lab).wait_serving(NODES[:2], seconds=60)
     assert [one["values"]["keys"] for one in removal["steps"] if one["step"] == "rekey"] == ["add", "use", "drop"]

@@ -16,7 +16,7 @@ from farmd.daemon.runtime.routes import ApiRoute, NoBody
 from farmd.findings.catalogue.admin import NO_SUCH_OPERATION
 from farmd.host.launch import Launcher
 from farmd.model.answers import Operation
-from farmd.model.operations import OperationRecord, RemovalOrder
+from farmd.model.operations import OperationRecord
 from farmd.model.plans import Consent
 from farmd.model.rolling import DRAIN_S, ModuleRollOrder
 from farmd.model.runtime.callers import AccessRole
@@ -27,7 +27,7 @@ _ERRANDS = {"removal": "removal", "checkup": "checkup", "restart": "restart"}
 
 
 class ErrandRoutes(Controller):
-    """The API routes for the removal of a node, a rolling restart, and a checkup."""
+    """The API routes for a rolling restart and a checkup."""
 
     name = "errands"
 
@@ -36,7 +36,6 @@ class ErrandRoutes(Controller):
         self.routes = (
             ApiRoute("/v1/errands/{errand}", "Errand", self._show),
             ApiRoute("/v1/checkup", "Operation", self._examine, "POST", AccessRole.CONTROL),
-            ChangeRoute("/v1/members/{member}/remove", "Operation", self._remove),
             ChangeRoute("/v1/restarts/{module}", "Operation", self._restart, least=AccessRole.CONTROL),
         )
         self._config = config
@@ -55,14 +54,6 @@ class ErrandRoutes(Controller):
         words = ["doctor", "--config", str(self._config.path)]
         await self._launcher.detach("farm-checkup", "farmd.cli", words, self._config.state_dir / "checkup.txt")
         return Operation(accepted=True, text=f"{self._config.me.name} is being examined")
-
-    async def _remove(
-        self, request: Request, consent: Consent, member: str, *, force: bool = False, alone: bool = False
-    ) -> Prepared:
-        """Begin the removal of a node."""
-        answer = Operation(accepted=True, text=f"{member} is being removed")
-        order = RemovalOrder(member, force, alone)
-        return await self._operations.prepare("remove", order, request.state.caller, consent, _saying(answer))
 
     async def _restart(
         self,

@@ -50,11 +50,13 @@ def configuration_plan(draft: RevisionDraft, body: ChangeBody, *, is_in_operatio
 
     `is_in_operation`: this is a step of planned work, whose own plan has asked for the consent.
     """
-    what = "Change the configuration"
+    what, modules = "Change the configuration", draft.changed_modules
     if body.confirm:
         what = "Keep the configuration"
     elif body.revision is not None:
         what = f"Take the configuration back to revision {body.revision}"
+    elif len(modules) == 1 and modules[0] not in _module_names(draft.before):
+        what = f"Add module {modules[0]}"
     risks = [] if is_in_operation or not draft.diff else list(_risks(draft, body))
     risks += [Risk(finding.kind.code, _sentences(finding), Needs.NOTHING) for finding in draft.warnings]
     details = draft.diff

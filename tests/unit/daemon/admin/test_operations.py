@@ -442,12 +442,10 @@ async def test_a_farmd_that_restarts_costs_no_place_in_the_line(nodes, plans):
     assert await b.codes() == ["operation-under-way"]
 
 
-@pytest.mark.parametrize(
-    ("path", "body"), [("/v1/operations", RESTART), ("/v1/restarts/web", {}), ("/v1/members/c/remove", {})]
-)
+@pytest.mark.parametrize(("path", "body"), [("/v1/operations", RESTART), ("/v1/restarts/web", {})])
 async def test_each_route_that_begins_an_operation_passes_the_gate(nodes, plans, path, body):
     a = nodes[0]
-    plans["restart"] = plans["remove"] = RISKY
+    plans["restart"] = RISKY
     assert (await a.ask("POST", plan_path(path), body)).data == to_json(RISKY)
     with raises_kind(CONSENT_NEEDED):
         await a.ask("POST", path, body)
