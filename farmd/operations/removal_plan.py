@@ -134,7 +134,10 @@ class RemovalSurvey:
             text = f"{listed(units)} runs on {node} without farmd"
             if removal.replicas:
                 address = self._members[node].get("address", node) if node in self._members else node
-                text = f"{listed(units)} restarts on {node} without farmd, on ordinary directories, at {address}"
+                text = (
+                    f"{listed(units)} restarts on {node} without farmd, on ordinary directories. "
+                    f"Clients reach it at {address} only if its own settings listen there"
+                )
             yield PlanStep("run-on", text, node)
         if removal.replicas and not removal.kept:
             node = removal.best_informed

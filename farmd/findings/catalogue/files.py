@@ -221,7 +221,8 @@ UNIT_NOT_RUNNING = refusal(
     "unit-not-running",
     "{unit}",
     "it does not run, so its data cannot be found",
-    "Start it: systemctl start {unit}",
+    "Run the command on the node that ran it last, because another node may have old data. If that is this node, start "
+    "it: systemctl start {unit}",
     raises=BadRequest,
 )
 UNIT_HAS_PARTS = refusal(

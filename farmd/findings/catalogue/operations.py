@@ -66,7 +66,7 @@ PEER_MAY_BE_NEWER = refusal(
     "module {module}",
     "its mirror has no connection to {peer}, which may have newer data",
     "If {peer} runs, remove the module there, or open the mirror's port in the firewalls. If it is off, start "
-    "it. If it is lost for good, first run `farmctl node promote {module} --accept stale` here",
+    "it. If it is lost for good, first run `farmctl recover`",
 )
 MODULE_FOLDER_MISSING = refusal(
     "module-folder-missing", "module {module}", "{folder} is missing", "Copy that folder from another node first"
