@@ -127,7 +127,6 @@ def init(
     `farmd --purge`, and move /etc/farmd/farm.toml away.
     """
     from farmd.config.farm.values import TIMINGS
-    from farmd.install import wheel
     from farmd.joining import farm_text, founding, network
     from farmd.joining.caller import PORT
     from farmd.revisions.files import ClusterFiles
@@ -145,7 +144,7 @@ def init(
     if _is_member_already(session, address, ports, farm=name):
         return
     _refuse_databases(ports)
-    founding.check_new(founding.FOLDER)
+    _prepare_machine(session)
     first_network = network.of_first(address, given_address, delivery)
     own, is_external = first_network.address, first_network.delivery is Delivery.EXTERNAL
     on_host |= first_network.has_vip
@@ -162,7 +161,6 @@ def init(
         text = _first_farm_toml(name, me, address, ports, first_network.delivery, chosen_affinity)
     text = farm_text.with_timing(text, timing)
     session.agree(lambda: founding_plan(name, me.name, text))
-    wheel.ensure(print_note)
     files = ClusterFiles(text, founding.new_keys(name))
     with _farmd_stopped():
         founding.write(founding.FOLDER, files, me.name, me.address)
@@ -225,7 +223,6 @@ def join(
     from farmd import __version__
     from farmd.doctor import ask_host, examine, host
     from farmd.host.firewall import needs
-    from farmd.install import wheel
     from farmd.joining import caller, echo, founding, frames, network
     from farmd.joining.token import JoinToken
     from farmd.revisions.archive import RevisionArchive
@@ -243,7 +240,7 @@ def join(
     if original is None:
         if _is_member_already(session, member_address):
             return
-        founding.check_new(founding.FOLDER)
+        _prepare_machine(session)
     own = str(network.address_for(member_address) if given_address is None else network.own_address(given_address))
     member = caller.RemoteServer(address, caller.authority_of(address, join_token))
     meeting = member.meet(join_token.secret.hex())
@@ -253,8 +250,6 @@ def join(
     _refuse_failures(examine.bare() if filters else host.diagnose_without_filter(ask_host.ask(examine.PINS)))
     name, risks = os.uname().nodename, () if original is None else (_risk_of_clone(original),)
     session.agree(lambda: joining_plan(name, address, risks, is_witness=witness))
-    if original is None:
-        wheel.ensure(print_note)
     request = {
         "secret": join_token.secret.hex(),
         "name": name,
@@ -287,6 +282,18 @@ def join(
     )
     outcome = "votes" if witness else f"is in, but {missing}" if missing else "serves"
     session.done(f"{name} {outcome}. See `farmctl status`; let another node in with `farmctl invite`.", node=name)
+
+
+def _prepare_machine(session: Session) -> None:
+    """Install farmd's units after pipx, which the further checks need. Raise FarmError unless this machine is new."""
+    from farmd.install import wheel
+    from farmd.joining import founding
+
+    if not session.is_dry_run:
+        wheel.ensure(print_note)
+    elif not founding.FOLDER.is_dir():
+        return
+    founding.check_new(founding.FOLDER)
 
 
 def _original_of_clone() -> FarmConfig | None:
