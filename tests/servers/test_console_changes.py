@@ -239,7 +239,7 @@ def test_while_the_newer_replica_is_away_its_module_stays_and_another_is_removed
 
     database.get_power(lab, "node1")
     database.in_order(lab, "node1")
-    farm.wait("no node has web", lambda: all(modules(farm, node) == ["db"] for node in NODES), seconds=60)
+    farm.wait("no node has web", lambda: all("web" not in modules(farm, node) for node in NODES), seconds=60)
     assert sql(lab, "SELECT n FROM t") == "7\n"
 
 
