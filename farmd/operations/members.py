@@ -30,10 +30,10 @@ from farmd.model.plans import ChangePlan, PlanStep, Risk
 from farmd.operations.change import commit, not_in_force, patient_client, wait_for_voters, wait_in_force
 from farmd.operations.clients import Clients
 from farmd.operations.drain import moves_modules
+from farmd.operations.going_alone import give_up_lost, risks_of_giving_up
 from farmd.operations.planning import is_busy, member_status
 from farmd.operations.progress import UNREACHED, Progress, Steps, done, wait_until
 from farmd.operations.runner import NoState, OperationKind
-from farmd.operations.undrain import give_up_lost, risks_of_giving_up
 
 _LEAVE_S = 60
 _EVERYWHERE_S = 60.0

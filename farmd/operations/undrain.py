@@ -8,16 +8,13 @@ from contextlib import suppress
 from farmd.base.errors import FarmError, Refused
 from farmd.base.phrases import duration
 from farmd.client import Answer, Client
-from farmd.diagnosis.alone import risks_of_serving_alone
 from farmd.findings.catalogue.member_commands import COMMAND_OVERTAKEN
-from farmd.findings.catalogue.members import QUORUM_IS_THERE
 from farmd.findings.catalogue.operations import LEAVES_ANYWAY, NOT_AGREED, UNDRAIN_TIMED_OUT
 from farmd.model.answers import FarmStatus, Operation
-from farmd.model.cluster.nodes import SILENT, MemberState
-from farmd.model.plans import Risk
+from farmd.model.cluster.nodes import MemberState
 from farmd.operations.clients import Clients
 from farmd.operations.drain import AWAY
-from farmd.operations.progress import Polls, Steps, answered, ignoring_errors, wait, wait_until
+from farmd.operations.progress import Polls, Steps, answered, ignoring_errors, wait_until
 
 SERVES_S = 90
 """How long a node that runs may need to serve. After repeated failures, the farm keeps it out for up to a minute."""
@@ -36,37 +33,6 @@ def undrain_node(cluster: Clients, node: str, *, alone: bool = False) -> Steps[N
     yield from answered("undrain", answer)
     if not answer.data["accepted"]:
         raise NOT_AGREED.error(command=f"undrain of {node}")
-
-
-def give_up_lost(cluster: Clients) -> Steps[None]:
-    """Have the local node serve alone if half or more of the voters are silent, and wait for its lease.
-
-    This is for `--alone`: otherwise the node would wait for the lost servers after its next reboot. The caller's plan
-    has the `risks_of_giving_up`.
-    """
-    client = cluster.client()
-    answer = client.status()
-    if _has_majority(answer.data):
-        return
-    try:
-        client.ready(answer.node, alone=True)
-    except Refused as error:
-        if not QUORUM_IS_THERE.matches(error):
-            raise
-        return
-    yield from wait(lambda: client.status().data["lease"]["valid"], SERVES_S)
-
-
-def risks_of_giving_up(cluster: Clients) -> tuple[Risk, ...]:
-    """Return the risks of `give_up_lost`, if it ran now."""
-    answer = cluster.client().status()
-    return () if _has_majority(answer.data) else risks_of_serving_alone(answer.data, answer.node)
-
-
-def _has_majority(status: FarmStatus) -> bool:
-    """Return whether most voters are heard, even if the node has no lease at the moment."""
-    is_silent = [member["state"] in SILENT for member in status["members"] if member["voter"]]
-    return 2 * sum(is_silent) < len(is_silent)
 
 
 def _undrain_and_wait(client: Client, node: str) -> Answer[Operation]:

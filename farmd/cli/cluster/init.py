@@ -52,10 +52,11 @@ from farmd.joining.plans import founding_plan, joining_plan, starting_plan
 from farmd.model.database_ports import DATABASE_PORTS
 from farmd.model.network.rules import Affinity, Protocol, RuleBook, ServicePorts, at_port, may_be_site
 from farmd.model.plans import Needs, Risk
+from farmd.operations.going_alone import give_up_lost
 from farmd.operations.members import warn_of_missing_vote
 from farmd.operations.new_node import wait_until_serving
 from farmd.operations.progress import wait_until
-from farmd.operations.undrain import SERVES_S, give_up_lost
+from farmd.operations.undrain import SERVES_S
 
 if TYPE_CHECKING:
     from farmd.config.farm.values import FarmConfig
