@@ -59,7 +59,7 @@ class LoginSession:
 
     @property
     def ident(self) -> str:
-        """What all renewals and tickets of this session have in common."""
+        """The session's identifier, which its renewals and tickets keep."""
         return f"{self.name} {self.began_s!r}"
 
 

@@ -13,7 +13,7 @@ from farmd.operations.progress import Progress, Steps, run
 
 
 def show_release_plans(session: Session, review: Steps[Sequence[ChangePlan]]) -> None:
-    """End a dry run with the plans that `review` returns, as one. The results that it yields become the details."""
+    """Print the plans of `review` as one plan, with the review's results as its details, and end the dry run."""
     lines = []
 
     def keep_result(progress: Progress) -> None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What farmd does for the mirror agents of older releases, which outlive an upgrade."""
+"""Support for the mirror agents of older releases, which outlive an upgrade."""
 
 from __future__ import annotations
 

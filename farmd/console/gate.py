@@ -24,7 +24,7 @@ from farmd.model.plans import ChangePlan
 
 @dataclass(frozen=True, slots=True)
 class Offer:
-    """What a form shows of an order: farmd's plan, its refusal, or both."""
+    """An order in a form, with farmd's plan, its refusal, or both."""
 
     order: ChangeOrder
     plan: ChangePlan | None = None

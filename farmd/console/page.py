@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the builder of a page is given, and what it returns."""
+"""The address of a requested page, and the template with its values that the page's builder returns."""
 
 from __future__ import annotations
 

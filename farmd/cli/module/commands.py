@@ -283,7 +283,7 @@ def _send_module_command(
 
 
 def _send_to_all_nodes(session: Session, module: str, verb_: str, target: str, wait_s: float, **options: bool) -> None:
-    """Do what `_send_module_command` does for all nodes, as one change. A node that does not answer is an error."""
+    """Start or stop `module` on all nodes as one change, and wait for `target`. A silent node is an error."""
     answer = session.on(None).client().order_module_everywhere(module, verb_, **options)
 
     def watch(node: Session) -> None:

@@ -72,5 +72,5 @@ class ErrandRoutes(Controller):
 
 
 def _saying(answer: Operation) -> Callable[[OperationRecord], Operation]:
-    """Return the function that gives `answer` for an operation that has begun, and another for one that waits."""
+    """Return a function from an operation's record to the API's answer: `answer`, or that it waits in line."""
     return lambda record: Operation(accepted=True, text=line_text(record)) if record.is_waiting else answer
