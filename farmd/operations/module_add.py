@@ -102,8 +102,8 @@ def add_module(cluster: Clients, config: Path, new: NewModule, operator: Operato
             findings: list[Finding] = []
             try:
                 with store.checked(config, source.absolute(), new.macros, name, findings.append) as staged:
-                    if (module := load_any(staged)).pair and not had_mirror:
-                        operator.check_containers(module)
+                    if (module := load_any(staged)).pair and not had_mirror and not is_managed(config):
+                        operator.check_containers(module)  # Otherwise the plan of the revision does.
                     if module.pair and module.pair.nodes:  # The nodes' check needs the mirror's port.
                         operator.offer_mirror_port(module.pair.nodes, module.pair.port)
                     plan = plan_staged(cluster, config, staged, replaces=True)

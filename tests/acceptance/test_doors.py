@@ -145,10 +145,10 @@ CASES = [
 
 OTHER_ROUTES = {
     "only ask": """
-        POST catalogue/{module}, POST checks, POST checkup, POST configuration/difference, POST container-needs,
-        POST directories, POST directory-parents, POST guest-needs, POST join/members, POST join/reach,
-        POST kept-services, POST mirror-plan, POST modules/{module}/change-plan, POST owner-ids, POST packages,
-        POST rolls/{roll}/check-script, POST upload-folders/kept, POST vip-survey""",
+        POST catalogue/{module}, POST checks, POST checkup, POST configuration/difference, POST container-data,
+        POST container-needs, POST directories, POST directory-parents, POST guest-needs, POST join/members,
+        POST join/reach, POST kept-services, POST mirror-plan, POST modules/{module}/change-plan, POST owner-ids,
+        POST packages, POST rolls/{roll}/check-script, POST upload-folders/kept, POST vip-survey""",
     "sign in and out": "POST sessions, DELETE session, POST openid, POST openid/session",
     "pass a request on": "POST nodes/{node}/{path}, PUT nodes/{node}/{path}, DELETE nodes/{node}/{path}",
     "begin a change of the table, with its plan and its check of consent": """

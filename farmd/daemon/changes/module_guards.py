@@ -13,6 +13,7 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 from farmd.base.errors import FarmError
+from farmd.base.net.codec import to_json
 from farmd.client import Answer
 from farmd.config.module.declared_data import is_disposable
 from farmd.config.module.values import ModuleConfig
@@ -20,7 +21,9 @@ from farmd.daemon.changes.initial_data import MirrorContent, check_content
 from farmd.daemon.changes.plans import RevisionDraft
 from farmd.findings.catalogue.applications import JOBS_MODULE_NOT_REMOVED
 from farmd.findings.catalogue.changes import CHANGE_DROPS_RUNNING_MIRROR, CHANGE_ENDS_MIRROR
+from farmd.findings.catalogue.footprint import CONTAINER_DATA_OUTSIDE
 from farmd.findings.catalogue.operations import PEER_MAY_BE_NEWER
+from farmd.host.containers import ContainerOwner
 from farmd.model.plans import DATA_SET_ASIDE, ChangePlan, Needs, PlanStep, Risk
 
 _EXAMINE_S = 40.0
@@ -43,6 +46,26 @@ async def refuse_unsafe_removals(draft: RevisionDraft, call: CallNode) -> None:
             await _refuse_unless_at_rest(module.name, module.pair.nodes, call)
         elif successor.pair is None:
             raise CHANGE_ENDS_MIRROR.error(module=module.name)
+
+
+async def refuse_unmirrored_containers(draft: RevisionDraft, contents: Sequence[MirrorContent], call: CallNode) -> None:
+    """Raise Refused if a container of a new mirror in `draft` keeps data outside the mirror's directories.
+
+    Asks the node whose data the mirror begins with, or both if `contents` do not name it.
+    """
+    firsts = {content.module: [content.node] for content in contents}
+    for module in draft.after.modules:
+        if module.pair is None or module.name not in draft.new_mirrors:
+            continue
+        if module.compose or not module.units:  # A stack's release puts its data into the mirror.
+            continue
+        owner = to_json(ContainerOwner.of_module(module))
+        for node in firsts.get(module.name, module.pair.nodes):
+            try:
+                await call(node, "POST", "/v1/container-data", owner, within_s=_EXAMINE_S)
+            except FarmError as error:  # A node that cannot say reports such data when it runs the module.
+                if CONTAINER_DATA_OUTSIDE.matches(error):
+                    raise
 
 
 async def with_first_data(

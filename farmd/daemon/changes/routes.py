@@ -25,7 +25,12 @@ from farmd.daemon.changes.edits import MODULE_TOML, rolled_back_files, with_modu
 from farmd.daemon.changes.files import parse_for_this_node
 from farmd.daemon.changes.host_rules import check_attachment, check_node_table
 from farmd.daemon.changes.initial_data import MirrorContent
-from farmd.daemon.changes.module_guards import CallNode, refuse_unsafe_removals, with_first_data
+from farmd.daemon.changes.module_guards import (
+    CallNode,
+    refuse_unmirrored_containers,
+    refuse_unsafe_removals,
+    with_first_data,
+)
 from farmd.daemon.changes.plans import RevisionDraft, configuration_plan
 from farmd.daemon.changes.proposal import Via
 from farmd.daemon.changes.requests import (
@@ -270,6 +275,7 @@ class ConfigurationRoutes(Controller):
         plan = configuration_plan(draft, body, is_in_operation=is_in_operation)
         if not is_in_operation:
             await refuse_unsafe_removals(draft, self._call)
+            await refuse_unmirrored_containers(draft, contents, self._call)
             plan = await with_first_data(plan, draft, contents, self._call)
 
         def drafted_files(basis: Revision) -> tuple[ClusterFiles, str]:

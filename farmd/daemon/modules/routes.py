@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Mapping
-from dataclasses import replace
+from dataclasses import asdict, replace
 from functools import partial
 from ipaddress import ip_address
 from typing import Any
@@ -37,6 +37,7 @@ from farmd.findings.catalogue.api import (
 )
 from farmd.findings.catalogue.footprint import LOSES_DATA, STANDBY_LACKS, WRITES_OUTSIDE
 from farmd.findings.finding import Finding, Severity
+from farmd.host import containers
 from farmd.model.answers import (
     CatalogueData,
     DirectoriesData,
@@ -163,6 +164,10 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
         services = request.query_params.getlist("service")
         return await module_plan.examine_mirror(_lines(directories), with_, mirror_port, config, nodes, services)
 
+    async def survey_containers(body: containers.ContainerOwner) -> Mapping[str, Any]:
+        """Return what a new mirror's containers on this node write outside it. A writable mount there is refused."""
+        return asdict(await containers.require_mirrored_mounts(body))
+
     async def output(request: Request, module: str) -> OutputData:
         """Return the output of a module's scripts from `offset` on; by default its last 4 KiB."""
         offset = Query(request, {"run", "offset"}).number("offset", int, -4096)
@@ -193,6 +198,7 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
         ApiRoute("/v1/catalogue/{module}", "ModulePlan", plan, "POST", is_command=False),
         ApiRoute("/v1/directories", "Directories", weigh, "POST", ADMIN, is_command=False),
         ApiRoute("/v1/mirror-plan", "MirrorPlan", examine_mirror, "POST", ADMIN, is_command=False),
+        ApiRoute("/v1/container-data", "ContainerData", survey_containers, "POST", ADMIN, is_command=False),
         ApiRoute("/v1/directory-parents", "DirectoryParents", parents, "POST", ADMIN, is_command=False),
         ApiRoute("/v1/owner-ids", "OwnerIds", owner_ids, "POST", ADMIN, is_command=False),
         ApiRoute("/v1/modules/{module}/change-plan", "MirrorChangePlan", plan_change, "POST", ADMIN, is_command=False),

@@ -16,6 +16,7 @@ from farmd.daemon.changes.routes import ConfigurationRoutes
 from farmd.findings.catalogue.changes import CHANGE_ENDS_MIRROR
 from farmd.findings.catalogue.consent import CONSENT_NEEDED, PLAN_STALE, RISK_NOT_ACCEPTED
 from farmd.findings.catalogue.databases import NOT_MADE_DURABLE
+from farmd.findings.catalogue.footprint import CONTAINER_DATA_OUTSIDE
 from farmd.findings.catalogue.operations import PEER_MAY_BE_NEWER
 from farmd.findings.catalogue.revisions import CHANGE_UNDER_WAY
 from farmd.model.envelope import OPERATION_VARIABLE
@@ -164,7 +165,15 @@ def test_a_database_that_cannot_be_made_durable_gets_no_mirror(farm):
 
     farm.refuses(NOT_MADE_DURABLE, **NEW_DB)
 
-    assert farm.asked == ["/v1/mirror-plan?service=db"]
+    assert farm.asked[-1] == "/v1/mirror-plan?service=db"
+
+
+@pytest.mark.parametrize(("node", "wanted"), [("node0", NEW_DB), ("node1", {"module": "db", "module_toml": DB})])
+def test_a_mirror_whose_container_keeps_data_outside_it_is_refused(farm, node, wanted):
+    outside = CONTAINER_DATA_OUTSIDE.error(unit="db", places=["the volume data"], directory="/srv/db", options="")
+    farm.answers[node, "/v1/container-data"] = outside
+
+    farm.refuses(CONTAINER_DATA_OUTSIDE, **wanted, yes=True)
 
 
 def test_alone_has_its_risks(farm):
