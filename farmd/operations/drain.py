@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from typing import TYPE_CHECKING
 
 from farmd.base.envelope import envelope
 from farmd.base.errors import DaemonUnreachable, FarmError, PeerError, Refused, TimedOut
@@ -31,11 +32,13 @@ from farmd.findings.catalogue.operations import (
     NOT_AGREED,
 )
 from farmd.findings.catalogue.timers import DRAIN_JOBS_RUN
-from farmd.model.answers import FarmStatus
 from farmd.model.cluster.nodes import CONNECTIONS_CUT, SILENT, MemberState
 from farmd.model.runtime.events import EventType
 from farmd.operations.clients import Clients
 from farmd.operations.progress import Polls, Progress, Steps, answered, done, ignoring_errors, wait, warnings_of
+
+if TYPE_CHECKING:
+    from farmd.model.answers import FarmStatus
 
 AWAY = SILENT | {MemberState.JOINING}
 _POLL_S = 0.5

@@ -4,17 +4,20 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from farmd.base.errors import FarmError, Refused
 from farmd.base.phrases import duration
 from farmd.client import Answer, Client
 from farmd.findings.catalogue.member_commands import COMMAND_OVERTAKEN
 from farmd.findings.catalogue.operations import LEAVES_ANYWAY, NOT_AGREED, UNDRAIN_TIMED_OUT
-from farmd.model.answers import FarmStatus, Operation
 from farmd.model.cluster.nodes import MemberState
 from farmd.operations.clients import Clients
 from farmd.operations.drain import AWAY
 from farmd.operations.progress import Polls, Steps, answered, ignoring_errors, wait_until
+
+if TYPE_CHECKING:
+    from farmd.model.answers import FarmStatus, Operation
 
 SERVES_S = 90
 """How long a node that runs may need to serve. After repeated failures, the farm keeps it out for up to a minute."""

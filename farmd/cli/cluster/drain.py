@@ -10,7 +10,6 @@ import typer
 
 from farmd.cli.session import Session, verb
 from farmd.model.cluster.nodes import LEAVE_WITHIN_S
-from farmd.operations import change
 from farmd.operations.drain import drain_node, leave_farm, leave_for_shutdown
 from farmd.operations.undrain import undrain_node
 
@@ -126,4 +125,6 @@ def reload(session: Session) -> None:
     farmd may have undone your edit already, for example because it could not start with it. Then this command fails,
     and names the file in which farmd has saved the edit, such as farm.toml.edited.
     """
+    from farmd.operations import change
+
     session.follow(change.reload(session))
