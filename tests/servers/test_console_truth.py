@@ -145,7 +145,7 @@ def test_filtered_events_stay_live_and_a_node_has_only_its_own_buttons(farm, per
     expect(person.page.get_by_role("link", name="Undrain").first).to_have_attribute("href", re.compile("node3"))
     person.go("/nodes/node2")
     expect(headings(person).first).to_have_text("node2 serves")
-    assert person.page.locator('a[href^="/order/"]:not([href*="=node2"])').count() == 0
+    assert person.page.locator('a[href^="/order/"]:not([href*="node2"])').count() == 0
     assert person.page.get_by_role("link", name="Undrain").count() == 0
 
 
@@ -183,13 +183,14 @@ def test_a_node_that_is_cut_off_claims_no_outage_and_learns_of_a_sign_out_when_i
     service = person.page.locator(".board tbody a").first.get_attribute("href")
 
     cut_at = utc_text()
+    earlier = {story["id"] for story in farm.lab.api("node1").stories().data["stories"]}
     for other in NODES[1:]:
         farm.lab.cut("node1", other)
         farm.lab.cut(other, "node1")
     farm.wait_serving(NODES[1:], seconds=60)
 
     def told():
-        return [story["id"] for story in farm.lab.api("node1").stories().data["stories"] if story["at"] >= cut_at]
+        return {story["id"] for story in farm.lab.api("node1").stories().data["stories"]} - earlier
 
     def has_judged():
         return any(event["type"] == "verdict.changed" and event["at"] >= cut_at for event in farm.events("node1"))
