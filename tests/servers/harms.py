@@ -342,7 +342,8 @@ def _early(it: Victims, node: str) -> None:
 
 def _swap(it: Victims, node: str) -> None:
     """It is handed over in the planned way."""
-    it.order(node, "swap")
+    for name in it.units:
+        must(it.lab, node, "farmctl", "switchover", name)
 
 
 def _drill(it: Victims, node: str) -> None:

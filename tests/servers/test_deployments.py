@@ -270,7 +270,9 @@ def test_a_migration_runs_once_and_its_failure_stops_the_deployment(site, comman
     assert on_all("/var/www/node/orders/.prepared") == [name] * 3
     assert "migrate_command" in site.lab.api("node3").sync_history().data["rejected"][0]["cause"]
 
-    assert "does not undo" in timed(site, "farmctl rollback release --yes").stderr
+    # The last release is the rejected one, so the command only names the one before it.
+    (earlier,) = re.findall(r"rollback (release-\d+)", timed(site, "farmctl rollback release --yes").stdout)
+    assert "does not undo" in timed(site, f"farmctl rollback {earlier} --yes").stderr
     assert (on_all("/var/tmp/migrated"), served(site, "node")) == ([name], {before})
 
 
