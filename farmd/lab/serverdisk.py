@@ -85,6 +85,24 @@ def sources_for(debian: int, sources: str) -> str:
     return rewritten.replace("debian-archive-keyring.pgp", "debian-archive-keyring.gpg")
 
 
+def unpack(debian: int, package: str, root: Path) -> None:
+    """Unpack `package` of the release `debian`, and what it needs, into the new folder `root`. Raises FarmError.
+
+    No script of a package runs, so this needs no privilege.
+    """
+    _bootstrap(debian, root, ["--mode=chrootless", "--variant=extract", f"--include={package}"])
+
+
+def _bootstrap(debian: int, root: Path, options: Sequence[str]) -> None:
+    """Have mmdebstrap fill `root` from this machine's mirror of Debian, or else from its own."""
+    with tempfile.TemporaryDirectory() as scratch:
+        sources = []
+        if _SOURCES.exists():
+            Path(scratch, _SOURCES.name).write_text(sources_for(debian, _SOURCES.read_text()))
+            sources.append(f"{scratch}/{_SOURCES.name}")
+        _run(["mmdebstrap", *options, SUITES[debian], str(root), *sources])
+
+
 def _folder() -> Path:
     """Return the folder for disk images: `.build/servers` in a clone of the repository, else the system's cache."""
     clone = Path(__file__).parents[2]
@@ -101,12 +119,7 @@ def _build(debian: int, scratch: Path) -> Path:
     root, image = scratch / "root", scratch / "disk.img"
     options = [f"--dpkgopt=path-exclude={path}" for path in _SMALLER]
     options += [f"--dpkgopt={_QUICK}", '--aptopt=Acquire::Languages "none"']
-    sources = []
-    if _SOURCES.exists():
-        (scratch / _SOURCES.name).write_text(sources_for(debian, _SOURCES.read_text()))
-        sources.append(str(scratch / _SOURCES.name))
-    packages = f"--include={','.join(PACKAGES)}"
-    _run(["mmdebstrap", "--variant=minbase", *options, packages, SUITES[debian], str(root), *sources])
+    _bootstrap(debian, root, ["--variant=minbase", *options, f"--include={','.join(PACKAGES)}"])
     # What is installed later comes whole, manual pages included.
     (root / "etc/dpkg/dpkg.cfg.d/99mmdebstrap").write_text(f"{_QUICK}\n")
     units = root / "etc/systemd/system"
