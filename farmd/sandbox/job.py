@@ -70,6 +70,14 @@ class BackupOutcome:
 
 
 @dataclass(frozen=True, slots=True)
+class DrillProgram:
+    """The program that tries the containers or the guest of `module` in place of the sandbox: see `on_node`."""
+
+    python_module: str
+    module: str
+
+
+@dataclass(frozen=True, slots=True)
 class SandboxJob:
     """One drill. With an `application`, the request's script only queries that; without, it also starts it."""
 
@@ -80,6 +88,7 @@ class SandboxJob:
     backup: BackupJob | None = None
     is_drill: bool = True
     """False: the clones are made only for the backup."""
+    program: DrillProgram | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,7 @@ from farmd.host import command, systemd
 from farmd.mirror.connection.agent_calls import TrialRequest
 from farmd.modules import catalogue
 from farmd.modules.supervisor import ModuleSupervisor
-from farmd.sandbox.job import SandboxApplication, SandboxJob, SandboxUnit
+from farmd.sandbox.job import DrillProgram, SandboxApplication, SandboxJob, SandboxUnit
 
 WHOLE_SCRIPT = "trial"
 QUERY_SCRIPT = "trial_query"
@@ -50,6 +50,8 @@ async def job_of(supervisor: ModuleSupervisor, reached: Callable[[str], str]) ->
     request = bare_job(supervisor).request
     if scripts.has(WHOLE_SCRIPT):
         return SandboxJob(replace(request, script=(config.scripts / WHOLE_SCRIPT).read_text(errors="replace")))
+    if config.libvirt:
+        return SandboxJob(request, program=DrillProgram("farmd.libvirt.drill", config.name))
     application = await _application(supervisor, reached)
     query = catalogue.drill_script(config.services)
     if scripts.has(QUERY_SCRIPT):

@@ -30,6 +30,10 @@ NO_STANDBY_TEST = refusal(
 NO_STANDBY_TEST_OF_GUESTS = NO_STANDBY_TEST.variant(
     text="{unit} runs a container or a virtual machine, which a drill cannot start"
 )
+DRILL_NOT_ISOLATED = NO_STANDBY_TEST.variant(
+    text="{hindrance}, which a drill cannot keep apart from the real one",
+    remedy="Test it with a switchover there and back: `farmctl module drill {module}`",
+)
 
 SANDBOX_OUT_OF_MEMORY = refusal(
     "sandbox-insufficient",

@@ -15,6 +15,7 @@ the agent pauses the primary's stream of changes. FOLDER is the mirror's folder:
     FOLDER/trial.log      what the application wrote
 
 If a backup is due, the module's backup command gets the clone first. It leaves `backup-result` and `backup.log`.
+Containers and guests are started by a program of their own in place of the sandbox (`farmd.sandbox.on_node`).
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ from farmd.mirror.datapath.guard_mounts import backing
 from farmd.mirror.datapath.image import loop_on
 from farmd.mirror.datapath.replica_state import beside
 from farmd.mirror.node.local.clone import DirectoryClone, ImageClone, check_room, room_bytes
-from farmd.sandbox import backup
+from farmd.sandbox import backup, on_node
 from farmd.sandbox.job import BACKUP_RESULT, STOP_PIPE, CheckedPath, SandboxJob, TrialOutcome
 from farmd.trees.beneath import remove_private
 from farmd.trees.native import MOST_PIECES
@@ -90,18 +91,21 @@ def main() -> None:
     lock = os.open(folder / "trial.lock", os.O_RDWR | os.O_CREAT, 0o600)
     fcntl.flock(lock, fcntl.LOCK_EX)  # The lock is held until this process ends.
     wanted, running = folder / TRIAL_WANTED, folder / TRIAL_RUNNING
-    _remove_clones(config)
     result: Message | FarmError = STANDBY_TEST_INTERRUPTED.error()
-    if wanted.exists():
+    if is_wanted := wanted.exists():
         wanted.rename(running)
-        try:
-            job = from_json(SandboxJob, json.loads(running.read_text()))
-            result = to_json(asyncio.run(_run_drill(folder, config, job)))
-        except FarmError as error:
-            result = error
-        except OSError as error:
-            result = STANDBY_TEST_ABORTED.error(cause=reason_and_file(error))
-        _remove_clones(config)
+    try:
+        _clean_up(folder, config)
+        if is_wanted:
+            try:
+                job = from_json(SandboxJob, json.loads(running.read_text()))
+                result = to_json(asyncio.run(_run_drill(folder, config, job)))
+            finally:
+                _clean_up(folder, config)
+    except FarmError as error:
+        result = error
+    except OSError as error:
+        result = STANDBY_TEST_ABORTED.error(cause=reason_and_file(error))
     if running.exists():
         replace_file(folder / TRIAL_RESULT, answer_line(1, result))
         running.unlink()
@@ -113,6 +117,9 @@ async def _run_drill(folder: Path, config: MirrorConfig, job: SandboxJob) -> Tri
     `folder` holds the mirror's state. Raises FarmError or OSError, also if farmd stops the drill, the disk runs short
     of room, or the replica is no longer a standby in sync.
     """
+    log = folder / "trial.log"
+    if job.program and not job.backup:  # A clone would be made in vain.
+        await on_node.refuse_unless_isolated(job, log)
     line = await Line.connect(folder / SOCKET, "the mirror's agent")
     if line is None:
         raise AGENT_DOES_NOT_RUN.error()
@@ -132,7 +139,12 @@ async def _run_drill(folder: Path, config: MirrorConfig, job: SandboxJob) -> Tri
             if job.backup:
                 backed_up = await backup.run(cloned, folder / "backup.log")
                 replace_file(folder / BACKUP_RESULT, json.dumps(to_json(backed_up)).encode())
-            outcome = await _run_sandbox(cloned, folder / "trial.log") if job.is_drill else TrialOutcome(True, "")
+            if job.program and job.backup:
+                await on_node.refuse_unless_isolated(job, log)
+            if job.program:
+                outcome = await on_node.run(cloned, [clone.place.resolve() for clone in clones], log)
+            else:
+                outcome = await _run_sandbox(cloned, log) if job.is_drill else TrialOutcome(True, "")
             return replace(outcome, paused_ms=paused_ms)
 
         tasks = [asyncio.create_task(work()), asyncio.create_task(_watch(line, clones, _stop_event(folder, held)))]
@@ -350,10 +362,13 @@ async def _copy_round(clones: list[DirectoryClone], nice: int, *, is_hurried: bo
     return time.monotonic() - began_s
 
 
-def _remove_clones(config: MirrorConfig) -> None:
-    """Delete the drill's clone beside each mirrored directory."""
-    for directory in config.directories:
-        remove_private(beside(directory, _CLONE), _INSIDE)
+def _clean_up(folder: Path, config: MirrorConfig) -> None:
+    """Remove what a drill has started outside the sandbox, and its clone beside each directory. Raises OSError."""
+    try:
+        on_node.clean_up(folder)
+    finally:
+        for directory in config.directories:
+            remove_private(beside(directory, _CLONE), _INSIDE)
 
 
 if __name__ == "__main__":
