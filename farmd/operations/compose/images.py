@@ -17,7 +17,7 @@ from farmd.base.terminal import printable
 from farmd.compose import data, node_files
 from farmd.compose.engine import ContainerEngine, split_image_name
 from farmd.compose.images import stack_image
-from farmd.compose.review import root_grant
+from farmd.compose.keys import root_grant
 from farmd.compose.stack import Stack, StackImage
 from farmd.config import stacks
 from farmd.findings.catalogue import stacks as findings
