@@ -341,6 +341,7 @@ class ModuleData(TypedDict):
     takeover: NotRequired[str]  # `manual`: only a person moves it to its other node. Else `auto`.
     application: NotRequired[ApplicationPart]
     timers: NotRequired[list[TimerData]]
+    guest: NotRequired[str]  # Its libvirt guest is booted, resumed, fenced, paused, stalled or shut-down here.
     stopping: NotRequired[bool]  # farmd waits for one of its services to stop, within the unit's own time.
 
 

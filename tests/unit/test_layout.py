@@ -66,7 +66,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "uploads": COMMON | {"host", "sync", "uploads.names"},
     "apps": COMMON | {"host", "uploads.names"},
     "compose": COMMON | {"host"},
-    "libvirt": COMMON | {"filter"},
+    "libvirt": COMMON | {"filter", "host"},
     "sync": COMMON | {"channel", "client", "trees", "host", "operations", "apps", "compose", "uploads.names"},
     "checks": COMMON | {"host", "apps", "compose", "libvirt"},
     "modules": COMMON | {"host", "checks", "libvirt"},

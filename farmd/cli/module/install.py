@@ -107,8 +107,8 @@ DisposableOption = Annotated[
     list[str] | None,
     typer.Option(
         "--disposable",
-        metavar="PORT|VOLUME",
-        help="Template: a database or a stack's data that may be lost, such as a cache; repeatable",
+        metavar="PORT|VOLUME|PATH",
+        help="Template: a database, a stack's data or a guest's output that may be lost, such as a cache; repeatable",
     ),
 ]
 ReplicatedOption = Annotated[

@@ -538,7 +538,7 @@ class ModuleFile(Table):
     the time that your storage takes to change paths: 120 s for Linux's iSCSI. Default: `"30s"`."""
     trial: Annotated[_AutoOrManual, _true_if_auto("tries_standby")] = "manual"
     """Mode `mirror`: with `"auto"` the [standby's drill](../how-to/test-failover.md) runs after each change, and daily.
-    Templates set it."""
+    Templates set it, and for a libvirt guest it is the default."""
     trial_at: Annotated[str, Field(pattern=f"^({TIME_OF_DAY})?$"), Key(modes=_MIRROR)] = ""
     """Mode `mirror`: the time of the standby's daily drill, such as `"03:30"` in the standby's local time."""
     floating: Annotated[bool, Key(modes=_LIGHT)] = False
