@@ -28,7 +28,8 @@ def drill_summary(module: ModuleData, when: Callable[[str], str]) -> str:
         return ""
     name = module["name"]
     if cause := trial.get("impossible"):
-        return f"the standby of {name} cannot be tried: {cause}. `farmctl module drill {name}` tests a real switchover"
+        state = "has run it, but can have no drill" if trial.get("has_served") else "was never tried"
+        return f"the standby of {name} {state}: {cause}. `farmctl module drill {name}` switches there and back"
     passed_at = trial.get("passed_at", trial["at"] if trial["good"] else "")
     if failure_of(trial):
         text = f"the standby of {name} has failed its drill"

@@ -233,6 +233,7 @@ class TrialData(TypedDict):
     failure: NotRequired[str]  # Why the standby would not serve. Empty also if a trial could only not be made.
     automatic: NotRequired[bool]  # The module has trial = "auto".
     impossible: NotRequired[str]  # Why the module can have no trial.
+    has_served: NotRequired[bool]  # The module has really run on this node.
     lacks_data: NotRequired[bool]  # The last one was not good only because the primary has data outside the mirror.
 
 

@@ -47,6 +47,8 @@ class TrialRecord:
     """False if the run only makes a backup."""
     lacks_data: bool = False
     """The application has answered in the last drill, but the primary has data that the clone lacked."""
+    has_served: bool = False
+    """The application has really run on this node."""
 
     def has_changed(self, stamps: Mapping[str, str]) -> bool:
         """Return whether the fingerprints `stamps` of what a drill would test differ from the last drill's.
@@ -108,5 +110,9 @@ class TrialRecord:
         If the last drill had not passed, the results are cleared: serving refutes the failure.
         """
         if self.misses:
-            return TrialRecord(rested_s=self.rested_s)
-        return replace(self, stamps={})
+            return TrialRecord(rested_s=self.rested_s, has_served=True)
+        return replace(self, stamps={}, has_served=True)
+
+    def ruled_out(self, now_s: float, text: str, cause: str) -> TrialRecord:
+        """Return the drill record of a module that can have no drill for `cause`. Earlier results no longer count."""
+        return TrialRecord(began_s=now_s, stamps=self.stamps, text=text, impossible=cause, has_served=self.has_served)

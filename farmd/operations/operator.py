@@ -30,6 +30,8 @@ class Operator:
     """Offers to open the ports of a module. Takes the farm.toml beside which it lies, and its name."""
     check_containers: Callable[[ModuleConfig], None] = lambda _: None
     """Raises Refused if a new mirror module's containers on the person's node keep data outside its directories."""
+    offer_switchover: Callable[[str, str], bool] = lambda _module, _standby: False
+    """Offers to switch a module to its standby and back. Returns whether that was done."""
 
 
 def plan_with_open_port(operator: Operator, plan: Callable[[], T]) -> T:

@@ -6,6 +6,7 @@ With `--standby` the module does not move: the standby starts the application on
 
 from __future__ import annotations
 
+import sys
 from typing import Annotated
 
 import typer
@@ -51,6 +52,20 @@ def drill(
     except KeyboardInterrupt:
         print_note(f"farmctl: the drill goes on; `farmctl events {module}` will show its result")
         raise
+
+
+def offer_switchover(session: Session, module: str, standby: str, *, yes: bool) -> bool:
+    """Ask the person at the terminal whether to drill `module` by a switchover, and return whether that was done.
+
+    `yes` is the option --yes, which was given for another plan: it asks nothing, and allows no further outage.
+    """
+    if yes or session.json or sys.stdin is None or not sys.stdin.isatty():
+        return False
+    question = f"Switch {module} to {standby} and back now? Its clients lose their connections twice"
+    if not typer.confirm(question, err=True):
+        return False
+    drill(session, module)
+    return True
 
 
 def _print_result(session: Session, module: str, last: int) -> None:

@@ -236,7 +236,8 @@ class Drills(Controller):
             if not drill["running"]:
                 break
         if node in self._nodes.others:  # A standby drill on this node has logged its own event.
-            self._emit(PASSED if drill["good"] else FAILED, drill["text"], {"module": module})
+            has_passed = drill["good"] and not drill.get("impossible")
+            self._emit(PASSED if has_passed else FAILED, drill["text"], {"module": module})
 
     async def _standby_lacks(self, module: str, primary: str, *lists: str) -> str:
         """Ask `primary` what the standby would lack to run `module`, and return the first problem with its remedy.

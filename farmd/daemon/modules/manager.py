@@ -610,8 +610,7 @@ class ModuleManager(Controller):
         if supervisor.config.timers:
             data["timers"] = self.timers.data_of(supervisor.config.name)
         if (trial := self._trials.get(supervisor.config.name)) is not None:
-            if not supervisor.config.libvirt:  # A guest has no drills.
-                data["trial"] = trial.last
+            data["trial"] = trial.last
             if trial.backups:
                 data["backup"] = trial.backups.data
         pair, name = self._pairs.get(supervisor.config.name), supervisor.config.name

@@ -29,7 +29,7 @@ from farmd.client import module_path
 from farmd.config.farm.values import FarmConfig
 from farmd.config.mirror.reader import TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED, MirrorConfig
 from farmd.daemon.modules.backups import RECORD_FILE, ModuleBackups
-from farmd.daemon.modules.drill_fingerprints import StampReader
+from farmd.daemon.modules.drill_fingerprints import StampReader, has_release, running_release
 from farmd.daemon.modules.trial_job import bare_job, job_of
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
@@ -66,6 +66,8 @@ _ASK_S = 2.0
 _FOOTPRINT_S = 15.0
 _DATA_STAMP = "unreplicated"
 """The key of the fingerprint that says whether the primary has data outside the mirror."""
+_RELEASE = "release"
+"""The key of the fingerprint that says which release of a stack the primary runs."""
 
 
 class StandbyTrial(Controller):
@@ -141,6 +143,7 @@ class StandbyTrial(Controller):
             failure=record.failure and f"{name} {record.failure}",
             automatic=self._pair.tries_standby,
             impossible=record.impossible,
+            has_served=record.has_served,
             lacks_data=record.lacks_data,
         )
 
@@ -202,10 +205,13 @@ class StandbyTrial(Controller):
         return ""
 
     async def primary_fingerprint(self) -> dict[str, str]:
-        """Return this primary's fingerprint for the standby's drills under the key "stamp"; empty unless it serves."""
+        """Return this primary's fingerprint for the standby's drills under the key "stamp"; empty unless it serves.
+
+        The key "release" tells which release of a stack runs.
+        """
         with suppress(OSError):
             if self._supervisor.serving:
-                return {"stamp": await self._stamps.of_primary()}
+                return {"stamp": await self._stamps.of_primary(), _RELEASE: running_release(self._supervisor.config)}
         return {}
 
     async def step(self) -> StepResult:
@@ -267,7 +273,8 @@ class StandbyTrial(Controller):
         """
         now_s = time.monotonic()
         if not self._is_free():
-            self._stamps_due_s = self._settled_s = now_s + _SETTLE_S
+            self._settled_s = now_s + _SETTLE_S
+            self._stamps_due_s = now_s if self._is_awaited() else self._settled_s
             self._nightly_s = math.inf
             return False
         if now_s >= self._nightly_s:
@@ -281,10 +288,18 @@ class StandbyTrial(Controller):
         rest_s = _STAMP_REST_FACTOR * (time.monotonic() - now_s)
         self._stamps_due_s = now_s + min(max(_STAMP_S, rest_s), _LONGEST_STAMP_S)
         if self._record.is_due(time.time(), fingerprints, is_daily=not self._pair.trial_at):
-            return not self._does_another_run()
+            if self._is_awaited():
+                self._stamps_due_s = now_s
+            is_ready = await has_release(self._supervisor.config, fingerprints.get(_RELEASE))
+            return is_ready and not self._does_another_run()
         if self._record.stamps:  # Fill in those that could not be taken before the trial.
             self._save_record(replace(self._record, stamps={**fingerprints, **self._record.stamps}))
         return False
+
+    def _is_awaited(self) -> bool:
+        """Return whether this is a stack or a guest before its first drill, for which `module add` waits."""
+        config = self._supervisor.config
+        return bool(config.compose or config.libvirt) and not (self._record.began_s or self._record.has_served)
 
     def _does_another_run(self) -> bool:
         """Return whether a drill of any module runs on this node."""
@@ -305,6 +320,8 @@ class StandbyTrial(Controller):
                 answer = await self._nodes.call(peer, "GET", path, within_s=_ASK_S)
                 fingerprints["primary"] = answer.data["stamp"]
                 fingerprints[_DATA_STAMP] = str(answer.data["has_unreplicated"])
+                if release := answer.data[_RELEASE]:  # A primary of release 7227c079 lacks the key.
+                    fingerprints[_RELEASE] = release
         return fingerprints
 
     async def _has_primary_unreplicated_data(self) -> bool:
@@ -338,7 +355,6 @@ class StandbyTrial(Controller):
         except OSError as error:
             await self._record_outcome(STANDBY_TEST_ABORTED.error(cause=reason_and_file(error)), time.time())
         else:
-            self._save_record(replace(self._record, impossible=""))
             await self._submit_job(replace(job, backup=backup))
 
     async def _submit_job(self, job: SandboxJob) -> None:
@@ -422,12 +438,14 @@ class StandbyTrial(Controller):
         if before.is_automatic and isinstance(outcome, FarmError) and TRIAL_GAVE_WAY.matches(outcome):
             self._save_record(replace(before.charged(ended_s), stamps={}))
             return
-        if before.is_automatic and isinstance(outcome, FarmError) and NO_STANDBY_TEST.matches(outcome):
-            self._save_record(TrialRecord(began_s=ended_s, stamps=fingerprints, impossible=outcome.cause))
+        if isinstance(outcome, FarmError) and NO_STANDBY_TEST.matches(outcome):
+            text = f"can have no drill on its standby: {outcome.cause}. {outcome.next_step}"
+            self._save_record(replace(before, stamps=fingerprints).ruled_out(ended_s, text, outcome.cause))
+            if not before.is_automatic:
+                self._emit_about(FAILED, text, f"it {text}", {"automatic": False})
             return
-        record = _with_outcome(
-            replace(before.charged(ended_s), stamps=fingerprints), outcome, ended_s, lacks_data=lacks_data
-        )
+        record = replace(before.charged(ended_s), stamps=fingerprints, impossible="")
+        record = _with_outcome(record, outcome, ended_s, lacks_data=lacks_data)
         self._save_record(record)
         event_data = {"automatic": record.is_automatic}
         if not record.misses:

@@ -98,7 +98,9 @@ def test_the_last_drill_of_a_module_is_the_last_line_while_the_module_is_there()
     status["modules"][0]["trial"]["automatic"] = False
     assert 'set trial = "auto" with `farmctl module edit db`' in shown(status)
     status["modules"][0]["trial"]["impossible"] = "it has no services"
-    assert "the standby of db cannot be tried: it has no services" in shown(status)
+    assert "the standby of db was never tried: it has no services" in shown(status)
+    status["modules"][0]["trial"]["has_served"] = True
+    assert "never tried" not in shown(status)
 
 
 def test_a_story_does_not_call_a_farm_unwell_that_has_no_problem_any_more() -> None:

@@ -28,7 +28,7 @@ from farmd.daemon.modules.status import module_findings
 from farmd.daemon.modules.trial import StandbyTrial
 from farmd.findings.catalogue.module_commands import NOT_A_STANDBY, STANDBY_TEST_RUNNING
 from farmd.findings.catalogue.replica import CLONE_DISK_FULL, NO_ROOM_FOR_CLONE
-from farmd.findings.catalogue.trials import NO_STANDBY_TEST, TRIAL_GAVE_WAY
+from farmd.findings.catalogue.trials import DRILL_NOT_ISOLATED, NO_STANDBY_TEST, TRIAL_GAVE_WAY
 from farmd.host.launch import PlainProcesses
 from farmd.mirror.node.local.clone import DirectoryClone, ImageClone, check_room
 from farmd.modules.machine import ModuleState, Readiness
@@ -220,6 +220,30 @@ async def test_a_module_that_can_have_no_trial_says_why_and_has_no_problem(tmp_p
     assert await stage.trials_within(600) == 0
     assert (stage.findings(), stage.events) == ([], [])
     assert "no systemd services" in stage.trial.last["impossible"]
+
+
+@in_hurried_loop
+async def test_a_standby_whose_drill_cannot_be_isolated_is_untried_until_it_has_served(tmp_path, monkeypatch):
+    stage = TrialStage(tmp_path, monkeypatch)
+    assert await stage.trials_within(600) == 1
+    stage.settings, stage.result = "second", DRILL_NOT_ISOLATED.error(module="db", hindrance="web has a device")
+    assert await stage.trials_within(2 * HOUR_S) == 1
+    await stage.trial.begin()
+    await stage.trial.step()
+    last = stage.trial.last
+    assert (bool(last["impossible"]), last["passed_at"], last["has_served"]) == (True, "", False)
+    assert (stage.findings(), stage.events) == ([], ["passed", "failed"])
+
+    stage.keeper.configure_mock(displayed_state=(ModuleState.PRIM, Readiness.READY), serving=True)
+    stage.keeper.subscribe.call_args.args[0]()
+    stage.keeper.configure_mock(displayed_state=STANDBY, serving=False)
+    stage.restart()
+    assert await stage.trials_within(600) == 1
+    assert (bool(stage.trial.last["impossible"]), stage.trial.last["has_served"]) == (True, True)
+
+    stage.settings, stage.result = "third", GOOD
+    assert await stage.trials_within(600) == 1
+    assert (stage.trial.last["impossible"], bool(stage.trial.last["passed_at"])) == ("", True)
 
 
 @pytest.mark.parametrize(
