@@ -16,6 +16,7 @@ from farmd.base.phrases import counted, listed
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.base.terminal import printable
 from farmd.cli.cluster.firewall import offer_for_mirror, offer_for_module
+from farmd.cli.module.drill import offer_switchover
 from farmd.cli.operation import AbortOption, AttachOption, ResumeOption, steered
 from farmd.cli.options import AffinityOption, ModuleArgument, YesOption, ask_affinity, parse_affinity
 from farmd.cli.options import ConfigOption as ConfigOption
@@ -150,6 +151,7 @@ def terminal_operator(session: Session, yes: bool) -> Operator:
         choose_affinity=partial(ask_affinity, session, yes=yes),
         offer_mirror_port=partial(offer_for_mirror, session, yes=yes),
         offer_module_ports=partial(offer_for_module, session, yes=yes),
+        offer_switchover=partial(offer_switchover, session, yes=yes),
         check_containers=_check_containers,
     )
     if session.is_dry_run:
