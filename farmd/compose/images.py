@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Keeps a stack's images on a node under names that are their IDs, so that no pull and no build changes them.
 
-Its functions raise OSError.
+An ID is that of the node on which the release was made. Docker's older store takes it from the image's settings, and
+containerd's from its manifest, so another node may have the same image under another ID. Only the pinned name is the
+same everywhere. The functions raise OSError.
 """
 
 from __future__ import annotations
@@ -9,10 +11,16 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable
 from contextlib import suppress
+from dataclasses import replace
 
+from farmd.base import programs
 from farmd.compose.engine import ContainerEngine, Described, EngineError
 from farmd.compose.stack import Stack, StackImage
 from farmd.config import stacks
+
+_PULL_S = 3600.0
+_CONTENT = ("RootFS", "Config", "Os", "Architecture", "Variant")
+"""All that a container gets from its image."""
 
 
 def stack_image(name: str, image: Described) -> StackImage:
@@ -23,13 +31,43 @@ def stack_image(name: str, image: Described) -> StackImage:
     return StackImage(name, image["Id"], sorted(config.get("Volumes") or ()), tcp_ports)
 
 
+def released_image(engine: ContainerEngine, name: str, stack: Stack | None, service: str) -> Described | None:
+    """Describe this node's copy of the image that the release `stack` of the module `name` has for `service`."""
+    return whole_image(engine, stack.pinned_name(name, service)) if stack and service in stack.images else None
+
+
+def with_earlier_ids(engine: ContainerEngine, name: str, stack: Stack, earlier: Stack | None) -> Stack:
+    """Return `stack` with the IDs of the `earlier` release of the module `name` for the images that have not changed.
+
+    Else a deployment from a node with the other store, or a build that changes nothing, would restart the stack.
+    """
+    images = dict(stack.images)
+    for service, image in stack.images.items():
+        old, new = released_image(engine, name, earlier, service), engine.find("images", image.id)
+        if earlier and old and new and all(old.get(key) == new.get(key) for key in _CONTENT):
+            images[service] = replace(image, id=earlier.images[service].id)
+    return replace(stack, images=images)
+
+
+def whole_image(engine: ContainerEngine, name: str) -> Described | None:
+    """Describe the image `name`; None if the engine lacks it, or has loaded only its name and manifest."""
+    image = engine.find("images", name)
+    return None if image and "RootFS" in image and not image["RootFS"].get("Layers") else image
+
+
+def pull_image(engine: ContainerEngine, name: str, platform: str = "") -> str:
+    """Pull the image `name` with root's credentials, and return the cause of a failure, or ""."""
+    argv = [engine.compose_argv[0], "pull", *([f"--platform={platform}"] if platform else []), "--", name]
+    return programs.run(argv, _PULL_S, environment=engine.environment).failure[-300:]
+
+
 def lacking_images(engine: ContainerEngine, name: str, stack: Stack) -> list[str]:
     """Return one service for each image of the stack `name` that this node lacks. Those that it has are pinned."""
     lacking = []
     for pinned, service in {stack.pinned_name(name, service): service for service in stack.images}.items():
-        if engine.find("images", pinned):
+        if whole_image(engine, pinned):
             continue
-        if engine.find("images", stack.images[service].id):
+        if whole_image(engine, stack.images[service].id):
             engine.tag(stack.images[service].id, pinned)
         else:
             lacking.append(service)

@@ -1,16 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Gives this node the images of a stack's release, from the other nodes' engines. No registry is asked."""
+"""Gives this node the images of a stack's release, from the other nodes' engines."""
 
 from __future__ import annotations
 
 import errno
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from farmd.base.errors import FarmError, reason
 from farmd.base.phrases import listed
-from farmd.compose.engine import ContainerEngine
-from farmd.compose.images import lacking_images, prune_images
+from farmd.compose.engine import ContainerEngine, EngineError, split_image_name
+from farmd.compose.images import lacking_images, prune_images, pull_image, whole_image
 from farmd.compose.node_files import load_stack, parse_stack
 from farmd.compose.stack import Stack
 from farmd.config import stacks
@@ -47,19 +48,40 @@ def fetch_images(node: SyncNode, shared: SharedPath, stack: Stack, count: Callab
     lacking = lacking_images(engine, name, stack)
     for service in lacking:
         pinned, causes = stack.pinned_name(name, service), []
+        is_offered = False
         for peer in peers:
             try:
                 with node.dial(peer) as channel:
                     if channel.ask(FetchImage(shared.path, pinned.rpartition(":")[2])):
+                        is_offered = True
                         engine.load(_receive(channel, count))
             except (OSError, FarmError) as error:
                 causes.append(f"from {peer}: {error.cause if isinstance(error, FarmError) else reason(error)}")
-            if engine.find("images", pinned):
+            if whole_image(engine, pinned):
                 break
+            with suppress(EngineError):  # A name without layers would pass for the image.
+                engine.ask(f"/images/{pinned}", "DELETE")
         else:
-            cause = causes[0] if causes else "no node that answers has it"
+            cause = causes[0] if causes else "it came without layers" if is_offered else "no node that answers has it"
+            if is_offered:
+                if not (failure := _pull_by_id(engine, name, stack, service)):
+                    continue
+                cause = f"{cause}. Nor can this node pull it: {failure}"
             raise OSError(errno.ENOENT, f"the image {stack.images[service].name} cannot be copied: {cause}")
     return [stack.images[service].name for service in lacking]
+
+
+def _pull_by_id(engine: ContainerEngine, name: str, stack: Stack, service: str) -> str:
+    """Pin the image of `service` for the stack `name` from its registry, and return the cause of a failure, or "".
+
+    When containerd's store pulls an image, it may skip a layer that it has in another compression, and can then run
+    the image but not export it. Its ID is the digest by which the registry knows that very image.
+    """
+    image = stack.images[service]
+    by_digest = f"{split_image_name(image.name)[0]}@{image.id}"
+    if not (failure := pull_image(engine, by_digest, stack.services[service].get("platform", ""))):
+        engine.tag(by_digest, stack.pinned_name(name, service))
+    return failure
 
 
 def send_image(node: SyncNode, channel: SyncChannel, call: FetchImage) -> None:
@@ -70,7 +92,7 @@ def send_image(node: SyncNode, channel: SyncChannel, call: FetchImage) -> None:
         return
     engine, pinned = ContainerEngine(shared.engine), f"{stacks.image_repository(shared.application)}:{call.image_id}"
     try:
-        has_image = engine.find("images", pinned) is not None
+        has_image = whole_image(engine, pinned) is not None
     except OSError as error:
         channel.send(SYNC_FAILED.error(path=call.path, me=node.me, cause=reason(error)))
         return

@@ -4,21 +4,22 @@
 from __future__ import annotations
 
 import json
+import os
 import time
 from collections.abc import Mapping
 from dataclasses import replace
+from datetime import datetime
 from functools import partial
 from pathlib import Path
 
-from farmd.base import programs
 from farmd.base.errors import reason_and_file
 from farmd.base.phrases import listed
 from farmd.base.terminal import printable
 from farmd.compose import data, node_files
-from farmd.compose.engine import ContainerEngine, split_image_name
-from farmd.compose.images import stack_image
+from farmd.compose.engine import ContainerEngine, Described, split_image_name
+from farmd.compose.images import pull_image, released_image, stack_image, with_earlier_ids
 from farmd.compose.keys import root_grant
-from farmd.compose.stack import Stack, StackImage
+from farmd.compose.stack import Stack
 from farmd.config import stacks
 from farmd.findings.catalogue import stacks as findings
 from farmd.findings.catalogue.applications import STACK_NOT_PERMITTED
@@ -27,7 +28,6 @@ from farmd.operations import archive
 from farmd.operations.progress import Progress, Steps, slow_call
 
 _MOST_BYTES = 1 << 16
-_PULL_S = 3600.0
 
 
 def uploaded_images(name: str, upload: Path) -> dict[str, str]:
@@ -46,7 +46,7 @@ def uploaded_images(name: str, upload: Path) -> dict[str, str]:
 def refuse_unfit(name: str, stack: Stack, images: Mapping[str, str], *, is_restricted: bool) -> None:
     """Raise FarmError unless the services of `stack` may get these `images`.
 
-    A caller who `is_restricted` may change only tag and digest, and nothing of a service that could become root.
+    A caller who `is_restricted` may change only tag and digest, and only of a service whose settings are harmless.
     """
     for service, image in images.items():
         if service not in stack.images or not is_image_name(image):
@@ -56,8 +56,19 @@ def refuse_unfit(name: str, stack: Stack, images: Mapping[str, str], *, is_restr
         repository = split_image_name(stack.images[service].name)[0]
         if is_restricted and split_image_name(image)[0] != repository:
             raise STACK_NOT_PERMITTED.error(application=name, cause=f"a token may give {service} only {repository}")
-        if is_restricted and (grant := root_grant(stack, service)):
-            raise STACK_NOT_PERMITTED.error(application=name, cause=f"{service} could become root by {grant}")
+        if is_restricted and (grant := root_grant(stack, service) or _link_to_node(name, stack, service)):
+            cause = printable(f"{service} could become root by {grant}")
+            raise STACK_NOT_PERMITTED.error(application=name, cause=cause)
+
+
+def _link_to_node(name: str, stack: Stack, service: str) -> str:
+    """Return the title of a path in the project's folder that `service` gets and that leads out of it, or ""."""
+    project = (stacks.release_folder(name) / stacks.PROJECT_FOLDER).resolve()
+    for path in replace(stack, images={service: stack.images[service]}).given_paths():
+        inner = stack.in_folder(path)
+        if inner is not None and not Path(os.path.realpath(project / inner)).is_relative_to(project):
+            return f"the link {inner}"
+    return ""
 
 
 def release_with(
@@ -67,10 +78,9 @@ def release_with(
 
     The folder is for `archive.remove_unpacked`. Raises FarmError.
     """
-    pinned = dict(stack.images)
     for service, image in images.items():
-        pinned[service] = yield from _pull(engine, service, image)
-    stack = replace(stack, images=pinned, made_ns=time.time_ns())
+        stack = yield from _with_pulled(name, engine, stack, service, image)
+    stack = replace(stack, made_ns=time.time_ns())
     target = archive.make_private_folder() / "files"
     try:
         data.copy(stacks.release_folder(name), target)
@@ -82,19 +92,34 @@ def release_with(
     return stack, str(target)
 
 
-def _pull(engine: ContainerEngine, service: str, name: str) -> Steps[StackImage]:
-    """Pull the image `name` for `service`. If that fails, one of that name on this node is taken, with a warning."""
-    yield Progress("pull", f"pulling {name}")
-    pull = partial(programs.run, [engine.compose_argv[0], "pull", "--", name], _PULL_S, environment=engine.environment)
+def _with_pulled(name: str, engine: ContainerEngine, stack: Stack, service: str, wanted: str) -> Steps[Stack]:
+    """Pull the image `wanted`, and return the `stack` of the module `name` with it for `service`.
+
+    If the pull fails, an image of that name on this node is taken, with a warning.
+    """
+    yield Progress("pull", f"pulling {wanted}")
+    pull = partial(pull_image, engine, wanted, stack.services[service].get("platform", ""))
     try:
-        failure = printable((yield from slow_call(pull, f"the image of {service}")).failure[-300:])
-        if (image := engine.find("images", name)) is None:
+        failure = printable((yield from slow_call(pull, f"the image of {service}")))
+        if (image := engine.find("images", wanted)) is None:
             raise OSError(failure)
+        # The live tag is named because it has moved. What this node has under it may be from any earlier pull.
+        is_moved_tag = wanted == stack.images[service].name and "@" not in wanted
+        if failure and is_moved_tag and not _is_newer(image, released_image(engine, name, stack, service)):
+            raise OSError(failure)
+        new = replace(stack, images={**stack.images, service: stack_image(wanted, image)})
+        new = with_earlier_ids(engine, name, new, stack)
     except OSError as error:
         raise findings.STACK_IMAGE_UNAVAILABLE.error(service=service, cause=reason_and_file(error)) from error
     if failure:
-        yield Progress("pull", f"{name} cannot be pulled, so {service} gets this node's: {failure}", kind="warning")
-    return stack_image(name, image)
+        yield Progress("pull", f"{wanted} cannot be pulled, so {service} gets this node's: {failure}", kind="warning")
+    return new
+
+
+def _is_newer(image: Described, other: Described | None) -> bool:
+    if not (other and other.get("Created") and image.get("Created")):
+        return False
+    return datetime.fromisoformat(image["Created"]) > datetime.fromisoformat(other["Created"])
 
 
 def refuse_other_ports(name: str, old: Stack, new: Stack) -> None:
