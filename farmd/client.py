@@ -680,7 +680,9 @@ class Client:
 
     def container_needs(self, needs: ContainerNeeds) -> Answer[LackingData]:
         """Return which of `needs` the node does not meet."""
-        return self._call("POST", "/v1/container-needs", "ContainerNeeds", asdict(needs), extra_s=_ENGINE_S)
+        from farmd.base.net.codec import to_json
+
+        return self._call("POST", "/v1/container-needs", "ContainerNeeds", to_json(needs), extra_s=_ENGINE_S)
 
     def guest_needs(self, needs: GuestNeeds) -> Answer[GuestObstaclesData]:
         """Return why the node could not run the libvirt guest that has these `needs`."""

@@ -37,6 +37,10 @@ class ComingBack(CheckFailed):
     """Not healthy now, but being fixed: a person restarts a service. It counts as a failure after some time only."""
 
 
+class Recovering(ComingBack):
+    """A database recovers its data. That counts as no failure however long it takes: a restart would begin it anew."""
+
+
 class CheckNotRun(RuntimeError):
     """The check has not looked at its subject, so the result is unknown. Its text says why."""
 

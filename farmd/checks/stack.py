@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-from farmd.checks.probe import CheckFailed, CheckSymptom, ComingBack, ModuleProbe
+from farmd.checks.probe import CheckFailed, CheckSymptom, ComingBack, ModuleProbe, Recovering
 from farmd.compose.node_files import StackState, load_state
 from farmd.config import stacks
 
@@ -36,7 +36,7 @@ class ContainersCheck(ModuleProbe):
         if state.failure:
             raise CheckFailed(state.failure, CheckSymptom.BAD_ANSWER if state.answers else CheckSymptom.UNKNOWN)
         if state.awaited:
-            raise ComingBack(state.awaited)
+            raise (Recovering if state.is_recovering else ComingBack)(state.awaited)
         return "its containers run"
 
     async def changed(self) -> None:

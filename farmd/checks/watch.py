@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from farmd.base.lack import is_lack
 from farmd.base.waiting import to_next
-from farmd.checks.probe import CheckFailed, CheckNotRun, CheckSymptom, ComingBack, ModuleProbe
+from farmd.checks.probe import CheckFailed, CheckNotRun, CheckSymptom, ComingBack, ModuleProbe, Recovering
 from farmd.model.runtime.resources import ResourceState
 from farmd.model.runtime.transitions import BEGIN, Transitions
 
@@ -145,6 +145,7 @@ class CheckWatch:
         self._symptoms: deque[CheckSymptom] = deque(maxlen=pace.fall)
         self.is_stale = False
         """No poll has begun and ended since `recheck`."""
+        self._is_recovering = False
         self._is_hurried = False
         self._askers: list[asyncio.Future[bool]] = []
         self._pausing: asyncio.Timeout | None = None
@@ -208,6 +209,8 @@ class CheckWatch:
                 asker.set_result(good)
             if not coming_back:
                 patient_until = 0.0
+            elif self._is_recovering:
+                patient_until, began_s = loop.time() + _PATIENCE_S, loop.time()
             elif not patient_until:
                 patient_until = loop.time() + _PATIENCE_S
             starts = self.state is ResourceState.INIT and loop.time() - began_s < self._pace.first_s
@@ -261,6 +264,7 @@ class CheckWatch:
                     if not isinstance(error, CheckFailed):
                         error = CheckFailed(f"the check itself failed: {type(error).__name__}: {error}")
                     self._symptoms.append(error.symptom)
+                    self._is_recovering = isinstance(error, Recovering)
                     return False, str(error), isinstance(error, ComingBack)
                 self.not_run = "farmd lacks file descriptors, memory or processes"
             self.text = f"farmd cannot run the check: {self.not_run}"

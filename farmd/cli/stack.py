@@ -24,15 +24,18 @@ from farmd.operations import archive, follower
 from farmd.operations.apps.plan import module_texts
 from farmd.operations.compose.deploy import KIND_NAME, StackOrder
 from farmd.operations.compose.release import stack_modules
-from farmd.operations.compose.update import plan_updates, update_stacks
+from farmd.operations.compose.update import modules_from, plan_updates, update_stacks
 
 
 def is_for_stack(session: Session, source: str, to: str | None) -> bool:
     """Return whether a deployment of the folder `source` is a stack's. `to` is the value of --to."""
-    if "/" in (to or "") or not (to or has_compose_file(Path(source))):
+    folder = Path(source).absolute()
+    if "/" in (to or "") or not (to or any(folder.glob("*.y*ml"))):
         return False
     modules = stack_modules(module_texts(session))
-    return to in modules if to else bool(modules)
+    if to:
+        return to in modules
+    return bool(modules if has_compose_file(folder) else modules_from(folder, modules))
 
 
 def deploy_stack(session: Session, release: ReleaseOrder, module: str, *, yes: bool) -> None:

@@ -99,14 +99,25 @@ def make_missing(engine: ContainerEngine, name: str, stack: Stack) -> None:
         _remove(draft := folder / _DRAFT)
         if data.mount["type"] == "bind" and released.exists():
             copy(released, draft)
+        elif data.place.startswith("host/") and os.path.exists(data.mount["source"]):
+            copy(Path(data.mount["source"]).resolve(), draft)
         else:
             draft.mkdir(0o755)
         if data.mount["type"] == "volume" and not data.mount.get("volume", {}).get("nocopy"):
             _fill_from_image(engine, stack.pinned_name(name, data.service), data, draft, stacks.project(name))
         path.parent.mkdir(parents=True, exist_ok=True)
         draft.replace(path)
-        if path.is_file():
+        if path.is_file() and released.is_file():
             copy(released, deployed)
+
+
+def make_mount_points(name: str, stack: Stack) -> None:
+    """Make the folders that the `inner_mounts` of the stack `name` cover. An engine cannot, in a read-only mount."""
+    for mount in (mount for service in stack.images for mount in stack.inner_mounts(service)):
+        inner = stack.in_folder(mount["source"])
+        path = Path(mount["source"]) if inner is None else stacks.release_folder(name) / stacks.PROJECT_FOLDER / inner
+        if not os.path.lexists(path):
+            path.mkdir(parents=True)
 
 
 def plain_upload_places(engine: ContainerEngine, stack: Stack, uploads: Collection[str]) -> dict[str, Path]:
@@ -129,12 +140,13 @@ def make_upload_folders(engine: ContainerEngine, name: str, stack: Stack, upload
         top.mkdir(0o700, parents=True, exist_ok=True)
         _remove(draft := top / f".{_DRAFT}")
         former = stacks.release_folder(name) / stacks.PROJECT_FOLDER / data.place
-        if data.mount["type"] == "volume":
+        if data.mount["type"] == "volume" or (data.place in stack.uploads and Path(stack.home, data.place).is_dir()):
             former = plain_upload_places(engine, stack, [data.place]).get(data.place, draft)
         if former.is_dir():
-            copy(former, draft)
+            copy(former.resolve(), draft)
         else:
             draft.mkdir(0o755)
+        if data.mount["type"] == "volume" and former == draft:
             _fill_from_image(engine, stack.pinned_name(name, data.service), data, draft, stacks.project(name))
         folder.parent.mkdir(parents=True, exist_ok=True)
         programs.run(["sync", "--file-system", draft]).checked()
@@ -181,6 +193,8 @@ def _volume_path(volume: Described) -> Path:
     """Return the folder that holds the files of `volume`, also while no container has mounted it."""
     options = volume.get("Options") or {}
     is_bound = {"bind", "rbind"}.intersection(options.get("o", "").split(","))
+    if options.get("device") and not is_bound:  # Its folder is empty while no container runs.
+        raise OSError(f"the volume {volume['Name']} is on {options['device']}, and cannot be copied")
     return Path(options["device"] if is_bound else volume["Mountpoint"])
 
 

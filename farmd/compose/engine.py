@@ -17,10 +17,16 @@ from urllib.parse import quote, urlencode
 from farmd.base import programs
 from farmd.base.errors import reason
 from farmd.base.net.blocking_http import UnixHttpConnection
+from farmd.config import stacks
 
 PROJECT_LABEL = "com.docker.compose.project"
 SERVICE_LABEL = "com.docker.compose.service"
 FOLDER_LABEL = f"{PROJECT_LABEL}.working_dir"
+HASH_LABEL = "com.docker.compose.config-hash"
+STACK_LABEL = "farmd.stack"
+"""On farmd's containers and networks: the name of their module."""
+DISPOSABLE_LABEL = "farmd.disposable"
+"""On farmd's containers: a JSON list of the paths in them whose data may be lost."""
 _ONE_OFF_LABEL = "com.docker.compose.oneoff"
 _PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/snap/bin"
 _SOCKETS = {"docker": "/run/docker.sock", "podman": "/run/podman/podman.sock"}
@@ -81,18 +87,33 @@ class ContainerEngine:
         return json.loads(body) if body.strip() else None
 
     def find(self, kind: str, name: str) -> Described | None:
-        """Describe the one of the `containers`, `images` or `volumes` that is called `name`; None if there is none."""
+        """Describe the one of the `containers`, `images`, `networks` or `volumes` called `name`; None without one."""
         try:
-            described: Described = self.ask(f"/{kind}/{quote(name)}" + ("" if kind == "volumes" else "/json"))
+            described: Described = self.ask(
+                f"/{kind}/{quote(name)}" + ("" if kind in ("networks", "volumes") else "/json")
+            )
         except EngineError as error:
             if error.status == http.client.NOT_FOUND:
                 return None
             raise
         return described
 
-    def containers(self, label: str, value: str) -> list[Described]:
-        """Describe the containers whose `label` has `value`, also stopped ones."""
-        listed = self.ask("/containers/json", all=1, filters=json.dumps({"label": [f"{label}={value}"]}))
+    def containers(self, label: str = "", value: str = "") -> list[Described]:
+        """Describe all containers, also stopped ones: those with `label` if it is given, and with that `value`."""
+        return self._described({"label": [f"{label}={value}" if value else label]} if label else {})
+
+    def containers_of(self, name: str) -> list[Described]:
+        """Describe the containers that farmd has made for the stack `name`."""
+        both = (*self.containers(STACK_LABEL, name), *self.containers(PROJECT_LABEL, stacks.project(name)))
+        return list({container["Id"]: container for container in both}.values())
+
+    def containers_on(self, network: str) -> list[Described]:
+        """Describe the running containers that are on `network`."""
+        running = self._described({"status": ["running"]})
+        return [item for item in running if network in (item["NetworkSettings"].get("Networks") or {})]
+
+    def _described(self, filters: Mapping[str, list[str]]) -> list[Described]:
+        listed = self.ask("/containers/json", all=1, filters=json.dumps(filters))
         return [container for item in listed if (container := self.find("containers", item["Id"]))]
 
     def remove(self, container: Described, *, with_volumes: bool = False) -> None:
@@ -105,9 +126,9 @@ class ContainerEngine:
             if self.find("containers", container["Id"]):
                 delete()
 
-    def remove_networks(self, project: str) -> None:
-        """Remove the networks of the Compose `project` that no container uses."""
-        for network in self.ask("/networks", filters=json.dumps({"label": [f"{PROJECT_LABEL}={project}"]})):
+    def remove_networks(self, label: str, value: str) -> None:
+        """Remove the networks whose `label` has `value`, and that no container uses."""
+        for network in self.ask("/networks", filters=json.dumps({"label": [f"{label}={value}"]})):
             with suppress(EngineError):
                 self.ask(f"/networks/{network['Id']}", "DELETE")
 
@@ -172,6 +193,11 @@ def service_of(container: Described) -> str:
     """Return the Compose service of `container`; "" for one that `compose run` has made."""
     labels = container["Config"]["Labels"]
     return "" if labels.get(_ONE_OFF_LABEL) == "True" else str(labels.get(SERVICE_LABEL, ""))
+
+
+def is_farmds(container: Described) -> bool:
+    """Return whether farmd has made `container` for a stack."""
+    return STACK_LABEL in (container["Config"]["Labels"] or {})
 
 
 def name_of(container: Described) -> str:

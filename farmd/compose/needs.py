@@ -9,9 +9,11 @@ from __future__ import annotations
 import json
 import os
 import sys
+from pathlib import Path
 
 from farmd.base.errors import reason
 from farmd.base.net.codec import from_json
+from farmd.compose.binds import is_share
 from farmd.compose.engine import ContainerEngine
 from farmd.compose.reading import require_compose
 from farmd.model.containers import ContainerNeeds, LackingData
@@ -19,7 +21,9 @@ from farmd.model.containers import ContainerNeeds, LackingData
 
 def lacking(needs: ContainerNeeds) -> LackingData:
     """Return those of `needs` that this node does not meet."""
-    answer = LackingData(engine_fault="", images=[], paths=[path for path in needs.paths if not os.path.exists(path)])
+    paths = [path for path in needs.paths if not os.path.exists(path)]
+    paths += [path for path in needs.shares if path not in paths and not is_share(Path(path))]
+    answer = LackingData(engine_fault="", images=[], paths=paths)
     engine = ContainerEngine(needs.engine)
     try:
         if needs.compose:

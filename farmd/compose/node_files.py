@@ -27,6 +27,8 @@ class StackSettings:
     """The port to which the proxies send requests; 0 without a `[site]`."""
     uploads: list[str] = field(default_factory=list)
     """The module's `uploads`."""
+    disposable: list[str] = field(default_factory=list)
+    """Its `disposable` and `replicated`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +40,10 @@ class StackState:
     failure: str = ""
     awaited: str = ""
     """Why clients must still wait, if that may pass by itself."""
+    excused: str = ""
+    """A failure that does not count, because a database may be recovering. A deployment does not wait for that."""
+    is_recovering: bool = False
+    """A container with mirrored data has not passed its health check yet, and the time for that is over."""
     answers: bool = False
     """All containers that have ports listen."""
     is_settled: bool = False

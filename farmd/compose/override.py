@@ -8,8 +8,9 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from farmd.compose.engine import DISPOSABLE_LABEL, STACK_LABEL
 from farmd.compose.node_files import StackSettings
-from farmd.compose.stack import PublishedPort, ServiceMount, Stack
+from farmd.compose.stack import PublishedPort, ServiceMount, Stack, paths_of
 from farmd.config import stacks
 from farmd.config.upload_folders import STACK_UPLOADS
 
@@ -24,8 +25,23 @@ class _Replacing:
 
 
 def config_text(stack: Stack) -> str:
-    """Return the configuration of `stack` as Compose has printed it."""
-    return _json(stack.config)
+    """Return the configuration of `stack` as Compose has printed it, but for the keys of its networks."""
+
+    def with_keys(table: Mapping[str, Any]) -> dict[str, Any]:
+        networks = {_network_key(stack, network): value for network, value in table.get("networks", {}).items()}
+        return {**table, "networks": networks} if networks else dict(table)
+
+    services = {name: with_keys(service) for name, service in stack.config["services"].items()}
+    return _json({**with_keys(stack.config), "services": services})
+
+
+def _network_key(stack: Stack, network: str) -> str:
+    """Return the key under which farmd's files have the file's `network`.
+
+    Compose before 5.4 refuses a network that was made under another key. So a `compose up` by hand ends with this
+    text, and replaces no container by one with the stale volumes. The runner guards against later versions.
+    """
+    return f"{network}.is-run-by-farmd" if stack.keeps_names else network
 
 
 def override_text(name: str, stack: Stack, settings: StackSettings) -> str:
@@ -34,7 +50,7 @@ def override_text(name: str, stack: Stack, settings: StackSettings) -> str:
         "services": {service: _service_changes(name, stack, settings, service) for service in stack.services}
     }
     if networks := stack.config.get("networks"):
-        changes["networks"] = {network: _network_changes(name, network) for network in networks}
+        changes["networks"] = {_network_key(stack, key): _network_changes(name, stack, key) for key in networks}
     for kind in ("secrets", "configs"):
         for key, declared in stack.config.get(kind, {}).items():
             if "file" in declared:
@@ -56,6 +72,7 @@ def _service_changes(name: str, stack: Stack, settings: StackSettings, service: 
         "pull_policy": "never",
         "restart": "no",
         "cgroup_parent": stacks.control_group(name),
+        "labels": {STACK_LABEL: name, DISPOSABLE_LABEL: json.dumps(paths_of(service, settings.disposable))},
     }
     if "restart_policy" in own.get("deploy", {}):
         changes["deploy"] = {"restart_policy": {"condition": "none"}}
@@ -74,10 +91,11 @@ def _service_changes(name: str, stack: Stack, settings: StackSettings, service: 
     return changes
 
 
-def _network_changes(name: str, network: str) -> dict[str, object]:
+def _network_changes(name: str, stack: Stack, network: str) -> dict[str, object]:
     """Return the settings that give `network` to the module `name`. The fence knows it by its interface."""
     options = {"com.docker.network.bridge.name": stacks.bridge(name, network)}
-    return {"name": f"{stacks.project(name)}_{network}", "driver_opts": options}
+    changes: dict[str, object] = {"driver_opts": options, "labels": {STACK_LABEL: name}}
+    return changes if stack.keeps_names else {"name": f"{stacks.project(name)}_{network}", **changes}
 
 
 def _moved_mounts(name: str, stack: Stack, settings: StackSettings, service: str) -> Iterator[ServiceMount]:

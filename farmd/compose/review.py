@@ -1,21 +1,25 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Says what in a Compose file cannot work in a cluster, what its owner should know, and what gives root. Pure."""
+"""Says what in a Compose file cannot work in a cluster, and what its owner should know. Pure."""
 
 from __future__ import annotations
 
+import json
+import re
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
+from ipaddress import IPv4Network, IPv6Network, ip_network
+from itertools import product
 from pathlib import PurePath
 from typing import Any
 
-from farmd.base.phrases import listed
-from farmd.compose.stack import DataMount, Stack, is_loopback
+from farmd.base.phrases import listed, some_of
+from farmd.compose.keys import unknown_keys
+from farmd.compose.stack import DataMount, Stack, has_fixed_number, is_loopback
 from farmd.model.database_ports import DATABASE_PORTS
 
 _ANY_ADDRESS = ("", "0.0.0.0", "::")
-_ROOT_KEYS = ("privileged", "cap_add", "devices", "device_cgroup_rules", "security_opt", "volumes_from")
 _HOST_KEYS = ("pid", "ipc", "uts", "cgroup", "network_mode", "userns_mode")
-_HARMLESS_FILES = ("/etc/localtime", "/etc/timezone")
 
 
 def obstacles(
@@ -25,7 +29,7 @@ def obstacles(
 
     `elsewhere` are the file's services that other modules run. `accepted` is for `spread_obstacles`.
     """
-    sentences = []
+    sentences = unknown_keys(stack)
     for name, service in stack.services.items():
         if name in elsewhere:
             sentences.append(f"another module runs {name} already: name the others with --service")
@@ -37,6 +41,51 @@ def obstacles(
             sentences.append(f"two of its services have port {port}, at one VIP: give each a module and a VIP")
     sentences += spread_obstacles(stack, accepted)
     return list(dict.fromkeys(sentences))
+
+
+def clashes(stack: Stack, others: Mapping[str, Stack]) -> Iterator[str]:
+    """Yield a sentence for each network that `stack` cannot have on a node beside the stacks `others`, by module."""
+    for module, other in others.items():
+        if stack.keeps_names and other.keeps_names:
+            for name in sorted(_network_names(stack) & _network_names(other)):
+                yield f"the module {module} has a network {name}, too: give this one another `name`"
+        for ours, theirs in product(_subnets(stack), _subnets(other)):
+            if ours.version == theirs.version and ours.overlaps(theirs):
+                yield f"the module {module} has the subnet {theirs}, too: change or delete `subnet: {ours}`"
+
+
+def _network_names(stack: Stack) -> set[str]:
+    return {network["name"] for network in stack.config.get("networks", {}).values()}
+
+
+def _subnets(stack: Stack) -> list[IPv4Network | IPv6Network]:
+    used = {network for service in stack.services.values() for network in service.get("networks", ())}
+    pools = [pool for key in sorted(used) for pool in stack.config["networks"][key].get("ipam", {}).get("config", ())]
+    subnets = []
+    for pool in pools:
+        with suppress(ValueError):  # The engine names a bad one.
+            subnets.append(ip_network(pool.get("subnet", ""), strict=False))
+    return subnets
+
+
+def warnings(stack: Stack) -> Iterator[str]:
+    """Yield what the owner of `stack` may expect of a cluster, and does not get."""
+    for name, service in stack.services.items():
+        if service.get("network_mode") == "host":
+            yield f"{name} has the node's network, so farmd does not know its ports: the VIP serves those of --port"
+        public = [port for port in service.get("ports", ()) if not is_loopback(port.get("host_ip", ""))]
+        if targets := [str(port["target"]) for port in public if not has_fixed_number(port)]:
+            yield f"the engine chooses the node's port for {some_of(targets)} of {name}, so the VIP does not serve it"
+        if not stack.keeps_names and (names := _changed_names(stack, service)):
+            yield f"the settings of {name} name {listed(names)}, but a part of a project gets names of its own"
+    for socket in stack.engine_sockets():
+        yield f"containers that the stack starts through {socket} do not fail over, and their data are not mirrored"
+
+
+def _changed_names(stack: Stack, service: Mapping[str, Any]) -> list[str]:
+    text = json.dumps([service.get(key) for key in ("labels", "environment", "command")])
+    names = [name for name in sorted(_network_names(stack)) if re.search(rf'[."=]{re.escape(name)}["\\:]', text)]
+    return [*(f"the network {name}" for name in names), *(["the project"] if "compose.project" in text else [])]
 
 
 def _network_obstacles(stack: Stack, name: str, service: Mapping[str, Any], vips: Collection[str]) -> Iterator[str]:
@@ -51,7 +100,14 @@ def _network_obstacles(stack: Stack, name: str, service: Mapping[str, Any], vips
         address = port.get("host_ip", "")
         if not (address in _ANY_ADDRESS or is_loopback(address) or address in vips):
             yield f"{name} publishes a port at {address}, which is not the VIP: leave the address out"
-    if service.get("network_mode", "").startswith("container:") or service.get("external_links"):
+        elif is_loopback(address):
+            continue
+        elif port["protocol"] not in ("tcp", "udp"):
+            yield f"{name} publishes a port for {port['protocol']}, which no VIP serves: leave it out"
+        elif "-" in str(port.get("published", "")):
+            yield f"the engine chooses one of {port['published']} for {name}, and a VIP needs a fixed port: name one"
+    joined = [*(service.get(key, "") for key in _HOST_KEYS), *service.get("volumes_from", ())]
+    if any(other.startswith("container:") for other in joined) or service.get("external_links"):
         yield f"{name} needs a container that is not in the file: add that as a service"
 
 
@@ -67,13 +123,17 @@ def _volume_obstacles(stack: Stack, name: str) -> Iterator[str]:
             yield f"the volume {volume} is external, so other programs may use it: {way_out}"
         elif stack.is_mirrored and (driver := declared.get("driver", "local")) != "local":
             yield f"the volume {volume} has the driver {driver}, whose files cannot be mirrored: use a plain volume"
+        elif (options := declared.get("driver_opts", {})).get("device") and "bind" not in options.get("o", ""):
+            way_out = "mount that on the node, and bind its folder"
+            yield f"the volume {volume} is on {options['device']}, which the other nodes lack: {way_out}"
 
 
 def _split_obstacles(stack: Stack, name: str, service: Mapping[str, Any], elsewhere: Collection[str]) -> Iterator[str]:
     """Yield what ties the `service` called `name` to a service that its module does not run."""
+    lenders = [entry.partition(":")[0] for entry in service.get("volumes_from", ())]
     for other in stack.other_services:
         need = service.get("depends_on", {}).get(other)
-        is_joined = f"service:{other}" in map(service.get, _HOST_KEYS) or other in service.get("volumes_from", ())
+        is_joined = f"service:{other}" in map(service.get, _HOST_KEYS) or other in lenders
         if is_joined or (need and need.get("condition") == "service_completed_successfully"):
             yield f"{name} cannot run apart from {other}: give both to one module"
         elif need and other not in elsewhere:
@@ -129,8 +189,7 @@ def unshared_data(stack: Stack, accepted: Collection[str] = ()) -> list[str]:
 def _unshared_titles(stack: Stack, accepted: Collection[str] = ()) -> dict[str, str]:
     """Return the titles of the volumes and folders that `stack` can write, if each node has its own.
 
-    They are by the names that `uploads` and `disposable` know: that of a volume, a path that is relative if it lies in
-    the project's folder, and SERVICE:PATH for an anonymous volume. Those that are `accepted` are left out.
+    They are by their `Stack.data_name`. Those that are `accepted` are left out.
     """
     titles = {}
     folders = [name for name in accepted if name.startswith("/")]
@@ -139,14 +198,11 @@ def _unshared_titles(stack: Stack, accepted: Collection[str] = ()) -> dict[str, 
             source = mount.get("source", "")
             if mount.get("read_only") or mount["type"] not in ("volume", "bind"):
                 continue
-            if not source:
-                name = f"{service}:{PurePath(mount['target'])}"
-            elif mount["type"] == "volume" and not stack.is_remote_volume(source):
-                name = source
-            elif source in stack.data_binds:
-                name = str(stack.in_folder(source) or source)
-            else:
+            if source and (
+                stack.is_remote_volume(source) if mount["type"] == "volume" else source not in stack.data_binds
+            ):
                 continue
+            name = stack.data_name(service, mount)
             if name not in accepted and not any(map(PurePath(name).is_relative_to, folders)):
                 titles[name] = DataMount(service, mount, name).title
     return titles
@@ -159,34 +215,3 @@ def _databases(stack: Stack) -> dict[str, str]:
         if port.protocol == "tcp" and (kind := DATABASE_PORTS.get(port.target) or DATABASE_PORTS.get(port.port)):
             kinds[str(port.port)] = kind
     return kinds
-
-
-def root_grant(stack: Stack, service: str) -> str:
-    """Return the setting by which an image of `service` could become root on its node; "" if it has none."""
-    settings = stack.services[service]
-    keys = [key for key in _ROOT_KEYS if settings.get(key)]
-    if settings.get("security_opt") in (["no-new-privileges"], ["no-new-privileges:true"]):
-        keys.remove("security_opt")
-    keys += [key for key in _HOST_KEYS if settings.get(key, "").partition(":")[0] in ("host", "service", "container")]
-    if keys:
-        return listed([f"`{key}`" for key in keys])
-    bound = {mount["source"] for name in stack.images for mount in stack.mounts(name) if mount["type"] == "bind"}
-    bound.update(stack.given_paths())
-    for mount in stack.mounts(service):
-        source = mount.get("source", "")
-        if (
-            mount["type"] == "volume"
-            and source
-            and stack.config["volumes"][source].get("driver_opts", {}).get("device")
-        ):
-            if not (stack.is_mirrored or stack.is_remote_volume(source)):
-                return f"the volume {source}"
-        elif mount.get("volume", {}).get("subpath") and stack.is_mirrored:
-            return f"a part of the volume {source}"
-        elif mount["type"] == "bind" and not (source in _HARMLESS_FILES and mount.get("read_only")):
-            is_nodes = stack.in_folder(source) is None and not (stack.is_mirrored and source in stack.data_binds)
-            # The container could put a link in the place of the inner mount.
-            has_inner = not mount.get("read_only") and any(PurePath(source) in PurePath(path).parents for path in bound)
-            if is_nodes or has_inner:
-                return f"the mount of {source}"
-    return ""

@@ -11,14 +11,25 @@ import os
 import signal
 import socket
 import subprocess
+import sys
 import threading
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
 
 from farmd.base.privacy import private
-from farmd.compose import data, node_files, override
-from farmd.compose.engine import FOLDER_LABEL, PROJECT_LABEL, ContainerEngine, Described, service_of
+from farmd.compose import binds, data, layers, node_files, override
+from farmd.compose.engine import (
+    FOLDER_LABEL,
+    PROJECT_LABEL,
+    STACK_LABEL,
+    ContainerEngine,
+    Described,
+    is_farmds,
+    service_of,
+)
 from farmd.compose.images import lacking_images
 from farmd.compose.node_files import StackSettings, StackState
 from farmd.compose.output import ContainerOutput
@@ -31,7 +42,7 @@ _EAGER_S = 10.0
 """For so long after a change, a container that is awaited is looked at every `_SOON_S`."""
 _KNOCK_S = 0.2
 _LAST_WORDS_S = 0.3
-_EVENTS = ("die", "died", "start", "destroy", "remove", "health_status")
+_EVENTS = ("create", "die", "died", "start", "destroy", "remove", "health_status")
 
 
 class _Stop(BaseException):
@@ -50,6 +61,9 @@ class StackRunner:
         self._state = StackState(stack.made_ns, awaited="its containers are starting")
         self._news = threading.Event()
         self._has_engine_restarted = False
+        self._awaits_recovery = False
+        """Compose has given up on a service that others depend on, and is to start those when it is healthy."""
+        self._was_replaced = False
         self._listening: set[tuple[str, str]] = set()
         """The runs of containers that have taken a connection."""
         self._output = ContainerOutput(self._engine)
@@ -86,22 +100,36 @@ class StackRunner:
         self._engine.start()
         if lacking := lacking_images(self._engine, self._name, self._stack):
             raise OSError(f"this node lacks the image {self._stack.images[lacking[0]].name}")
+        for share in self._stack.shares:
+            if not binds.is_share(Path(share)):
+                raise OSError(f"no file server is mounted at {share}")
         remove_containers(self._engine, self._name)
-        if strays := stray_containers(self._engine, self._name, self._settings.compose):
-            for container in strays:  # They have the ports, and perhaps the names.
-                with suppress(OSError):
-                    self._engine.ask(
-                        f"/containers/{container['Id']}/stop", "POST", t=1 if self._stack.is_mirrored else 10
-                    )
-                self._engine.remove(container)
-            self._engine.remove_networks(self._settings.compose.project)
+        strays = stray_containers(self._engine, self._name, self._settings.compose)
+        self._remove_strays(strays, grace_s=1 if self._stack.is_mirrored else 10)
+        if strays or self._stack.keeps_names:
+            self._engine.remove_networks(PROJECT_LABEL, self._settings.compose.project)
+        for network in self._stack.config.get("networks", {}).values() if self._stack.keeps_names else ():
+            if self._engine.find("networks", network["name"]):  # Compose might use it, and no fence would.
+                raise OSError(f"something else on this node has the network {network['name']}")
         data.make_missing(self._engine, self._name, self._stack)
         data.make_upload_folders(self._engine, self._name, self._stack, self._settings.uploads)
+        data.make_mount_points(self._name, self._stack)
+
+    def _remove_strays(self, strays: Sequence[Described], grace_s: int) -> None:
+        """Remove `strays`, which have the ports and the names. Their volumes stay."""
+        for container in strays:
+            with suppress(OSError):
+                self._engine.ask(f"/containers/{container['Id']}/stop", "POST", t=grace_s)
+        _tell_of_kept(layers.remove_keeping(self._engine, self._name, strays))
 
     def _start_containers(self) -> None:
         """Have Compose start the containers that do not run, in the order of their dependencies."""
+        self._awaits_recovery = False
         if failure := self._compose("up", "--detach", "--no-build", *self._stack.services):
-            raise OSError(failure)
+            seen = map(self._seen, self._containers())
+            if not any(item.health == "unhealthy" and self._watch.is_recovering(item) for item in seen):
+                raise OSError(failure)
+            self._awaits_recovery = True
 
     def _keep_watching(self) -> None:
         """Keep the state file true, and restart containers. Raises OSError if they fail before they have settled."""
@@ -132,14 +160,30 @@ class StackRunner:
                 self._start_containers()
                 self._news.set()
                 return
-        self._state, to_start = self._watch.poll(time.monotonic(), list(map(self._seen, containers)))
+        seen = list(map(self._seen, containers))
+        if self._awaits_recovery and not any(map(self._watch.is_recovering, seen)):
+            self._start_containers()
+            self._news.set()
+            return
+        if self._awaits_recovery:
+            seen = [container for container in seen if container.is_running]
+        self._state, to_start = self._watch.poll(time.monotonic(), seen)
+        if self._was_replaced:
+            self._state = replace(self._state, failure="somebody has run `compose up` in its folder", answers=False)
         for container_id in to_start:
             self._engine.ask(f"/containers/{container_id}/start", "POST")
 
     def _containers(self) -> list[Described]:
-        """Describe the containers of the stack's services."""
-        containers = self._engine.containers(PROJECT_LABEL, stacks.project(self._name))
-        return [container for container in containers if service_of(container) in self._stack.images]
+        """Describe the containers of the stack's services. Those that a person has made meanwhile are removed.
+
+        Compose makes a container before it stops the one that it replaces, so one with the stale volumes hardly starts.
+        """
+        in_project = self._engine.containers(PROJECT_LABEL, self._stack.project(self._name))
+        containers = [container for container in in_project if service_of(container) in self._stack.images]
+        if strays := [container for container in containers if not is_farmds(container)]:
+            self._was_replaced = True
+            self._remove_strays(strays, grace_s=0)
+        return list(filter(is_farmds, containers))
 
     def _seen(self, container: Described) -> ContainerSeen:
         """Return what the watch needs to know of `container`."""
@@ -164,7 +208,7 @@ class StackRunner:
 
     def _follow_events(self) -> None:
         """Wake the watch at each of the engine's events about the containers, and when the engine has gone."""
-        label = f"{PROJECT_LABEL}={stacks.project(self._name)}"
+        label = f"{PROJECT_LABEL}={self._stack.project(self._name)}"
         filters = json.dumps({"type": ["container"], "label": [label], "event": _EVENTS})
         while True:
             with (
@@ -181,7 +225,7 @@ class StackRunner:
     def _argv(self, *words: str) -> list[str]:
         """Return the command line of Compose for the stack, ending in `words`."""
         folder = stacks.release_folder(self._name) / stacks.PROJECT_FOLDER
-        options = [f"--project-name={stacks.project(self._name)}", f"--project-directory={folder}"]
+        options = [f"--project-name={self._stack.project(self._name)}", f"--project-directory={folder}"]
         return [*self._engine.compose_argv, *options, *(f"--file={file}" for file in self._files), *words]
 
     def _compose(self, *words: str) -> str:
@@ -211,7 +255,7 @@ def stray_containers(engine: ContainerEngine, name: str, compose: stacks.Compose
         *engine.containers(PROJECT_LABEL, compose.project),
         *engine.containers(FOLDER_LABEL, str(folder)),
     ):
-        is_own = container["Config"]["Labels"][PROJECT_LABEL] == stacks.project(name)
+        is_own = is_farmds(container) or container["Config"]["Labels"][PROJECT_LABEL] == stacks.project(name)
         service = service_of(container)
         if service and not is_own and (service in compose.services or not compose.services):
             strays[container["Id"]] = container
@@ -219,10 +263,16 @@ def stray_containers(engine: ContainerEngine, name: str, compose: stacks.Compose
 
 
 def remove_containers(engine: ContainerEngine, name: str) -> None:
-    """Remove the containers of the stack `name` with their anonymous volumes, and its networks."""
-    for container in engine.containers(PROJECT_LABEL, stacks.project(name)):
-        engine.remove(container, with_volumes=True)
-    engine.remove_networks(stacks.project(name))
+    """Remove the containers and networks of the stack `name`. Data in them that are not disposable are kept."""
+    _tell_of_kept(layers.remove_keeping(engine, name, engine.containers_of(name)))
+    engine.remove_networks(STACK_LABEL, name)
+    engine.remove_networks(PROJECT_LABEL, stacks.project(name))
+
+
+def _tell_of_kept(images: Iterable[str]) -> None:
+    for image in images:
+        sys.stdout.write(f"a removed container had written outside its volumes; the image {image} keeps that\n")
+    sys.stdout.flush()
 
 
 def _listens(container: Described, ports: Iterable[int]) -> bool:

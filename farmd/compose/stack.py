@@ -18,7 +18,9 @@ from farmd.config import stacks
 ServiceMount = Mapping[str, Any]
 """An item of a service's `volumes`, in Compose's long form."""
 
-_REMOTE_TYPES = ("nfs", "nfs4", "cifs", "tmpfs")
+ENGINE_SOCKET = "/var/run/docker.sock"
+_ENGINE_SOCKETS = ("docker.sock", "podman.sock", "containerd.sock")
+_REMOTE_TYPES = ("nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs", "tmpfs")
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +88,20 @@ class Stack:
     """Of the files in `folder` that containers get."""
     made_ns: int = 0
     """Tells one release from another."""
+    keeps_names: bool = False
+    """The project and its networks have the user's names. Two modules of one project cannot share those."""
+    shares: list[str] = field(default_factory=list)
+    """The sources of the bind mounts that are on a file server."""
+    uploads: list[str] = field(default_factory=list)
+    """The module's `uploads`. The release has none of their files."""
+    jobs: list[str] = field(default_factory=list)
+    """The services that had ended in the user's running stack. Their failure is none of the stack's."""
+    read_files: list[str] = field(default_factory=list)
+    """The files that Compose was told to read."""
+
+    def project(self, module: str) -> str:
+        """Return the Compose project as which `module` runs this release."""
+        return str(self.config["name"]) if self.keeps_names else stacks.project(module)
 
     @property
     def services(self) -> dict[str, Any]:
@@ -103,19 +119,41 @@ class Stack:
         services = {name: self.settings_text(name) for name in self.services}
         declared = [self.config.get(key) for key in ("networks", "volumes", "secrets", "configs")]
         images = {service: image.id for service, image in self.images.items()}
-        text = json.dumps([services, declared, images, self.private_ports(), self.files_digest], default=str)
+        places = [self.data_binds, self.shares]
+        text = json.dumps([services, declared, images, self.private_ports(), self.files_digest, places], default=str)
         return hashlib.sha256(text.replace(json.dumps(self.folder)[:-1], '"').encode()).hexdigest()
 
     def settings_text(self, service: str) -> str:
         """Return the settings of `service` for a comparison. They do not depend on where the folder lay."""
         return json.dumps({**self.services[service], "build": None}).replace(json.dumps(self.folder)[:-1], '"')
 
+    def scale(self, service: str) -> int:
+        """Return how many containers `service` has."""
+        settings = self.services[service]
+        return int(settings.get("scale", settings.get("deploy", {}).get("replicas", 1)))
+
+    def restart_policy(self, service: str) -> str:
+        """Return when the file wants `service` to be restarted: `no`, `on-failure`, or a word for always."""
+        settings = self.services[service]
+        policy: str = settings.get("restart", "no")
+        if "restart_policy" in settings.get("deploy", {}):
+            policy = settings["deploy"]["restart_policy"].get("condition", "any")
+        return "no" if policy == "none" else policy.partition(":")[0]
+
+    def engine_sockets(self) -> list[str]:
+        """Return the sockets through which a service can start containers of its own."""
+        sockets = {ENGINE_SOCKET for service in self.services.values() if service.get("use_api_socket")}
+        for service in self.services.values():
+            sources = (mount.get("source", "") for mount in service.get("volumes", ()))
+            sockets.update(source for source in sources if PurePath(source).name in _ENGINE_SOCKETS)
+        return sorted(sockets)
+
     def published_ports(self) -> list[PublishedPort]:
         """Return the ports that the services publish to clients. Those on loopback, or without a number, are not."""
         ports = []
         for name, service in self.services.items():
             for port in service.get("ports", ()):
-                if str(port.get("published", "")).isdecimal() and not is_loopback(port.get("host_ip", "")):
+                if has_fixed_number(port) and not is_loopback(port.get("host_ip", "")):
                     ports.append(PublishedPort(name, int(port["published"]), port["target"], port["protocol"]))
         return list(dict.fromkeys(ports))
 
@@ -134,14 +172,44 @@ class Stack:
         return ports
 
     def mounts(self, service: str) -> list[ServiceMount]:
+        """Return the mounts with which farmd runs `service`."""
+        return [*self.declared_mounts(service), *self.inner_mounts(service)]
+
+    def declared_mounts(self, service: str) -> list[ServiceMount]:
         """Return the mounts of `service`, with an anonymous volume for each that only its image declares."""
         settings = self.config["services"][service]
         mounts: list[ServiceMount] = list(settings.get("volumes", ()))
-        taken = {PurePath(mount["target"]) for mount in mounts}
+        taken = {PurePath(mount["target"]) for mount in (*mounts, *self.inherited_mounts(service))}
         taken.update(PurePath(entry.partition(":")[0]) for entry in settings.get("tmpfs", ()))
-        if service in self.images and not settings.get("volumes_from"):
-            targets = self.images[service].volumes
-            mounts += [{"type": "volume", "target": target} for target in targets if PurePath(target) not in taken]
+        targets = self.images[service].volumes if service in self.images else ()
+        return mounts + [{"type": "volume", "target": target} for target in targets if PurePath(target) not in taken]
+
+    def inherited_mounts(self, service: str) -> list[ServiceMount]:
+        """Return the mounts that `service` gets from others by `volumes_from`."""
+        others = [entry.partition(":")[0] for entry in self.config["services"][service].get("volumes_from", ())]
+        known = [other for other in others if other in self.config["services"]]
+        mounts = [mount for other in known for mount in (*self.inherited_mounts(other), *self.declared_mounts(other))]
+        return [mount for mount in mounts if mount["type"] != "tmpfs"]
+
+    def inner_mounts(self, service: str) -> list[ServiceMount]:
+        """Return a mount for each folder with data that `service` sees through the mount of a folder above it.
+
+        farmd moves those data, as into the mirror, and the folder above stays.
+        """
+        uploads = [source for source in self.data_binds if str(self.in_folder(source)) in self.uploads]
+        moved = list(map(PurePath, self.data_binds if self.is_mirrored else uploads))
+        declared = self.declared_mounts(service)
+        taken = {PurePath(mount["target"]) for mount in declared}
+        mounts: list[ServiceMount] = []
+        for outer in declared:
+            above = PurePath(outer.get("source", ""))
+            # A monitor may see the whole node, and with it the mirror.
+            if outer["type"] != "bind" or any(map(above.is_relative_to, moved)) or stacks.ROOT.is_relative_to(above):
+                continue
+            for source in moved:
+                if above in source.parents and not any(other in source.parents for other in moved):
+                    target = outer["target"] / source.relative_to(above)
+                    mounts += [] if target in taken else [{**outer, "source": str(source), "target": str(target)}]
         return mounts
 
     def data_mounts(self) -> list[DataMount]:
@@ -174,7 +242,8 @@ class Stack:
             return f"anonymous/{service}/{str(PurePath(mount['target'])).strip('/').replace('/', '-')}"
         if mount["type"] == "volume" and not self.is_remote_volume(source):
             return str(PurePath("volumes", source, mount.get("volume", {}).get("subpath", "")))
-        if mount["type"] == "bind" and any(map(PurePath(source).is_relative_to, self.data_binds)):
+        is_in_data = any(map(PurePath(source).is_relative_to, self.data_binds))
+        if mount["type"] == "bind" and is_in_data and source not in self.shares:
             inner = self.in_folder(source)
             return f"host{source}" if inner is None else str(stacks.PROJECT_FOLDER / inner)
         return ""
@@ -184,14 +253,26 @@ class Stack:
         return self.config["volumes"][name].get("driver_opts", {}).get("type") in _REMOTE_TYPES
 
     def in_folder(self, path: str) -> PurePath | None:
-        """Return `path` relative to the project's folder; None if it lies outside."""
-        return PurePath(path).relative_to(self.folder) if PurePath(path).is_relative_to(self.folder) else None
+        """Return `path` relative to the project's folder; None if it lies outside, or on a file server."""
+        if path in self.shares or not PurePath(path).is_relative_to(self.folder):
+            return None
+        return PurePath(path).relative_to(self.folder)
+
+    def data_name(self, service: str, mount: ServiceMount) -> str:
+        """Return the name by which `uploads` and `disposable` know the volume or bind `mount` of `service`.
+
+        It is that of a volume, a path that is relative if it lies in the project's folder, or SERVICE:PATH.
+        """
+        if not (source := mount.get("source")):
+            return f"{service}:{PurePath(mount['target'])}"
+        return str(source if mount["type"] == "volume" else self.in_folder(source) or source)
 
     def given_paths(self) -> Iterator[str]:
         """Yield the node's paths that the containers get outside the mirror: bind mounts, secrets and configs."""
         for name, service in self.services.items():
             for mount in self.mounts(name):
-                if mount["type"] == "bind" and not self._place_of(name, mount):
+                is_upload = mount["type"] == "bind" and self.data_name(name, mount) in self.uploads
+                if mount["type"] == "bind" and not (is_upload or self._place_of(name, mount)):
                     yield mount["source"]
             for kind in ("secrets", "configs"):
                 for use in service.get(kind, ()):
@@ -201,6 +282,17 @@ class Stack:
     def pinned_name(self, module: str, service: str) -> str:
         """Return the name under which each node of `module` keeps the image of `service`."""
         return f"{stacks.image_repository(module)}:{self.images[service].id.removeprefix('sha256:')}"
+
+
+def paths_of(service: str, names: Collection[str]) -> list[str]:
+    """Return the paths in the containers of `service` that `names` has as SERVICE:PATH."""
+    return [name.partition(":")[2] for name in names if name.startswith(f"{service}:/")]
+
+
+def has_fixed_number(port: Mapping[str, Any]) -> bool:
+    """Return whether an item of `ports` has a port of the node that the engine does not choose."""
+    published = str(port.get("published", ""))
+    return published.isdecimal() and int(published) > 0
 
 
 def is_loopback(address: str) -> bool:

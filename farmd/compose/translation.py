@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from typing import Any
 
 from farmd.compose.override import HTTP_PORT
 from farmd.compose.stack import Stack
@@ -15,6 +16,9 @@ from farmd.config.toml_text import inline
 ServedPort = tuple[int, str]
 """A port and its protocol."""
 
+_LISTS = ("services", "files", "env_files", "profiles")
+_LEAST_RANGE = 3
+"""Two ports in a row are two services more often than a range, and only a rule of its own has its port probed."""
 _HEAD = (
     "# Made from a Compose file. A deployment adds and removes the rules for that file's ports, and keeps the rest.\n"
 )
@@ -28,7 +32,7 @@ def module_text(
     `mirror` has the `nodes` and the `mirror_port`, and `site` the keys of `[site]`. Each may be empty.
     """
     mirrored = {"mode": "mirror", **mirror, "directories": [str(stacks.data_folder(name))], "trial": "auto"}
-    picked = {"services": compose.services} if compose.services else {}
+    picked = {key: getattr(compose, key) for key in _LISTS if getattr(compose, key)}
     tables: dict[str, Mapping[str, object]] = {
         "": mirrored if mirror else {"balance": "load"},
         "\n[compose]\n": {"project": compose.project, "engine": compose.engine, **picked},
@@ -51,14 +55,38 @@ def served_ports(stack: Stack | None, text: str) -> set[ServedPort]:
 
 
 def with_rules(text: str, dropped: Collection[ServedPort], added: Collection[ServedPort]) -> str:
-    """Return the module.toml `text` without rules for the ports `dropped`, and with one for each of `added`."""
+    """Return the module.toml `text` without rules for the ports `dropped`, and with rules for those `added`."""
     rules = values_of(text).get("rule", [])
-    present = [(rule["port"], rule.get("protocol", "tcp")) for rule in rules]
+    present = [_ports_of(rule) for rule in rules]
     affinity = {key: rule[key] for rule in rules[:1] for key in rule if key == "affinity"}
-    edits: list[TomlEdit] = [Remove(("rule", i)) for i in reversed(range(len(rules))) if present[i] in dropped]
-    for port, protocol in sorted(set(added).difference(present)):
+    edits: list[TomlEdit] = []
+    for i in reversed(range(len(rules))):
+        if rules[i]["port"] != "any" and not present[i].isdisjoint(dropped):
+            others = {key: value for key, value in rules[i].items() if key != "name"}
+            rest = (Append(("rule",), {**others, "port": port}) for port, _ in _ranges(present[i].difference(dropped)))
+            edits = [*edits, Remove(("rule", i)), *rest]
+    kept = set[ServedPort]().union(*present).difference(dropped)
+    for port, protocol in _ranges(set(added) - kept):
         edits.append(Append(("rule",), {"port": port, **(affinity if protocol == "tcp" else {"protocol": protocol})}))
     return edit(text, *edits, file=MODULE_FILE)
+
+
+def _ports_of(rule: Mapping[str, Any]) -> set[ServedPort]:
+    first, _, last = str(rule["port"]).replace("any", "1-65535").partition("-")
+    return {(port, rule.get("protocol", "tcp")) for port in range(int(first), int(last or first) + 1)}
+
+
+def _ranges(ports: Collection[ServedPort]) -> list[tuple[int | str, str]]:
+    """Return the values of `port` and `protocol` for the fewest rules that have `ports`."""
+    runs: list[tuple[list[int], str]] = []
+    for port, protocol in sorted(ports, key=lambda served: served[::-1]):
+        if not runs or (runs[-1][0][-1] + 1, runs[-1][1]) != (port, protocol):
+            runs.append(([], protocol))
+        runs[-1][0].append(port)
+    rules: list[tuple[int | str, str]] = []
+    for run, protocol in sorted(runs):
+        rules += [(f"{run[0]}-{run[-1]}", protocol)] if len(run) >= _LEAST_RANGE else [(port, protocol) for port in run]
+    return rules
 
 
 def with_private_ports(text: str, *releases: Stack | None) -> str:
@@ -76,4 +104,5 @@ def compose_settings(text_values: Mapping[str, object]) -> stacks.ComposeSetting
     if not isinstance(table, dict):
         return None
     engine = table.get("engine", stacks.ENGINES[0])
-    return stacks.ComposeSettings(table["project"], engine, tuple(table.get("services", ())))
+    services, files, env_files, profiles = (tuple(table.get(key, ())) for key in _LISTS)
+    return stacks.ComposeSettings(table["project"], engine, services, (), files, env_files, profiles)

@@ -14,6 +14,8 @@ _STEADY_S = 10.0
 """After this long a container's earlier ends no longer count, as in Docker."""
 _LOOP_ENDS, _LOOP_S = 3, 15.0
 """A container that has failed so often and for so long keeps failing."""
+_RECOVERY_S = 900.0
+"""So long after its start, a container with mirrored data and without a health check may still be recovering."""
 _PAUSES_S = (0.0, 0.5, 1.0, 2.0, 4.0, 8.0)
 """Before a restart, by the number of earlier ends."""
 
@@ -41,6 +43,7 @@ class _ContainerHistory:
 
     started: str = ""
     started_s: float = 0.0
+    was_healthy: bool = False
     is_end_counted: bool = False
     ends: int = 0
     """Its ends in a row without a steady run."""
@@ -55,6 +58,7 @@ class StackWatch:
 
     def __init__(self, stack: Stack) -> None:
         self._stack = stack
+        self._with_data = {data.service for data in stack.data_mounts() if not data.mount.get("read_only")}
         self._histories: dict[str, _ContainerHistory] = {}
 
     def poll(self, now_s: float, containers: Sequence[ContainerSeen]) -> tuple[StackState, list[str]]:
@@ -62,19 +66,41 @@ class StackWatch:
         to_start = [container.id for container in containers if self._is_due(now_s, container)]
         # A service may well fail until its database is up.
         is_excused = any(_is_starting(container) and not self._histories[container.id].ends for container in containers)
-        failures = [self._failure(now_s, container, may_loop=is_excused) for container in containers]
-        present = {container.service for container in containers}
-        for name, service in self._stack.services.items():
-            if name not in present and 0 not in (service.get("scale"), service.get("deploy", {}).get("replicas")):
-                failures.append(f"the container of {name} is gone")
+        failure = self._first_failure(now_s, containers, may_loop=is_excused)
+        # A kill would have a recovery begin again, so it might never end.
+        recovering = [container for container in containers if self.is_recovering(container)]
+        overdue = [_unhealthy_text(container) for container in recovering if container.health == "unhealthy"]
+        may_recover = any(self._may_recover_unseen(now_s, container) for container in containers)
+        counted = "" if recovering else self._first_failure(now_s, containers, may_loop=is_excused or may_recover)
         state = StackState(
             release_ns=self._stack.made_ns,
-            failure=next(filter(None, failures), ""),
-            awaited=next(filter(None, map(self._awaited, containers)), ""),
+            failure=counted,
+            awaited=next(filter(None, (*overdue, *map(self._awaited, containers))), ""),
+            excused="" if counted else failure,
+            is_recovering=bool(overdue),
             answers=all(container.listens is not False for container in containers),
         )
-        is_settled = not state.failure and all(self._is_settled(now_s, container) for container in containers)
+        is_settled = not failure and all(self._is_settled(now_s, container) for container in containers)
         return replace(state, is_settled=is_settled), to_start
+
+    def is_recovering(self, container: ContainerSeen) -> bool:
+        """Return whether `container` has mirrored data, and has not passed its health check since its start."""
+        history = self._histories.get(container.id, _ContainerHistory())
+        is_unproven = container.health in ("starting", "unhealthy") and not history.was_healthy
+        return self._keeps_data(container, history) and is_unproven
+
+    def _may_recover_unseen(self, now_s: float, container: ContainerSeen) -> bool:
+        history = self._histories[container.id]
+        return self._keeps_data(container, history) and not container.health and now_s - history.started_s < _RECOVERY_S
+
+    def _keeps_data(self, container: ContainerSeen, history: _ContainerHistory) -> bool:
+        return container.is_running and container.service in self._with_data and history.ends < _LOOP_ENDS
+
+    def _first_failure(self, now_s: float, containers: Sequence[ContainerSeen], *, may_loop: bool) -> str:
+        failures = [self._failure(now_s, container, may_loop=may_loop) for container in containers]
+        present = {container.service for container in containers}
+        gone = [name for name in self._stack.services if name not in present and self._stack.scale(name)]
+        return next(filter(None, (*failures, *(f"the container of {name} is gone" for name in gone))), "")
 
     @property
     def is_calm(self) -> bool:
@@ -86,6 +112,8 @@ class StackWatch:
         history = self._histories.setdefault(container.id, _ContainerHistory(container.started, now_s))
         if container.started != history.started:
             history.started, history.started_s, history.is_end_counted = container.started, now_s, False
+            history.was_healthy = False
+        history.was_healthy |= container.health == "healthy"
         if not history.is_end_counted and now_s - history.started_s >= _STEADY_S:
             history.ends = history.exit_code = 0
         if container.is_running or not self._is_restarted(container):
@@ -99,11 +127,13 @@ class StackWatch:
 
     def _is_restarted(self, container: ContainerSeen) -> bool:
         """Return whether the Compose file wants the ended `container` to be started again."""
-        service = self._stack.services[container.service]
-        policy = service.get("restart", "no")
-        if "restart_policy" in service.get("deploy", {}):
-            policy = service["deploy"]["restart_policy"].get("condition", "any")
-        return container.exit_code != 0 if policy.startswith("on-failure") else policy not in ("no", "none")
+        policy = self._stack.restart_policy(container.service)
+        return container.exit_code != 0 if policy == "on-failure" else policy != "no"
+
+    def _is_done(self, container: ContainerSeen) -> bool:
+        """Return whether `container` has ended as a job may. One may fail when its work is done already."""
+        may_end = container.exit_code == 0 or container.service in self._stack.jobs
+        return not container.is_running and container.listens is None and may_end
 
     def _failure(self, now_s: float, container: ContainerSeen, *, may_loop: bool) -> str:
         """Return what is wrong with `container` for good, or "". `may_loop` excuses its repeated ends."""
@@ -111,8 +141,8 @@ class StackWatch:
         name = container.service
         is_job = container.listens is None
         if container.is_running and container.health == "unhealthy":
-            return f"{name} is unhealthy" + (f": {container.health_output}" if container.health_output else "")
-        if not (container.is_running or self._is_restarted(container) or (is_job and container.exit_code == 0)):
+            return _unhealthy_text(container)
+        if not (container.is_running or self._is_restarted(container) or self._is_done(container)):
             return f"{name} has ended with status {container.exit_code}"
         is_looping = history.ends >= _LOOP_ENDS and now_s - history.first_end_s >= _LOOP_S
         if is_looping and not may_loop and (history.exit_code or not is_job):
@@ -135,9 +165,13 @@ class StackWatch:
         """Return whether `container` has done its job, or has stayed up and passed its health check."""
         history = self._histories[container.id]
         if not container.is_running:
-            return container.exit_code == 0 and container.listens is None
+            return self._is_done(container)
         needed_s = _STEADY_S if history.exit_code else _SETTLES_S
         return container.health != "starting" and now_s - history.started_s >= needed_s
+
+
+def _unhealthy_text(container: ContainerSeen) -> str:
+    return f"{container.service} is unhealthy" + (f": {container.health_output}" if container.health_output else "")
 
 
 def _is_starting(container: ContainerSeen) -> bool:

@@ -30,6 +30,9 @@ class ComposeSettings:
     engine: str = ENGINES[0]
     services: tuple[str, ...] = ()
     private_ports: tuple[int, ...] = ()
+    files: tuple[str, ...] = ()
+    env_files: tuple[str, ...] = ()
+    profiles: tuple[str, ...] = ()
 
 
 def top_folder(name: str) -> Path:
@@ -69,7 +72,7 @@ def unit(name: str) -> str:
 
 
 def project(name: str) -> str:
-    """Return the Compose project of the stack's containers. A person's `docker compose up` has another."""
+    """Return the Compose project of the stack's containers if they cannot have the user's: see `Stack.project`."""
     return "farm-" + name.lower()
 
 
@@ -89,6 +92,11 @@ def bridge(name: str, network: str | None = None) -> str:
 def image_repository(name: str) -> str:
     """Return the repository whose tags keep the stack's images on each node. Each tag is an image's ID."""
     return f"localhost/{project(name)}"
+
+
+def kept_repository(name: str) -> str:
+    """Return the repository of the images that keep what removed containers of the stack had in their layers."""
+    return f"{image_repository(name)}/kept"
 
 
 def _digest(text: str) -> str:

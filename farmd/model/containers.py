@@ -5,7 +5,9 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, field
-from typing import TypedDict
+from typing import Annotated, TypedDict
+
+from farmd.base.net.codec import SPARSE
 
 IMAGES_FILE = "farm-images.json"
 """The only file of an upload for a stack: an object with an image's name for each service that is to change."""
@@ -24,6 +26,8 @@ class ContainerNeeds:
     images: list[str] = field(default_factory=list)
     paths: list[str] = field(default_factory=list)
     compose: bool = False
+    shares: Annotated[list[str], SPARSE] = field(default_factory=list)
+    """Those of the paths that must be on a file server."""
 
 
 class LackingData(TypedDict):

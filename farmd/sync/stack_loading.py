@@ -60,8 +60,8 @@ def _await_settling(name: str, daemon: Client) -> str:
     while True:
         if state := load_state(name):
             has_run = True
-            if state.failure or state.is_settled:
-                return state.failure
+            if state.failure or state.excused or state.is_settled:  # A release follows a clean stop.
+                return state.failure or state.excused
         elif has_run:
             return "its containers have ended"
         else:

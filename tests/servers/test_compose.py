@@ -15,7 +15,7 @@ from tests.servers.stacks import FILES, FOLDER, Shoppers, compose, containers, c
 pytestmark = pytest.mark.lab
 
 ADD = f"module add compose {FOLDER} --vip {VIP} --with node2 --yes"
-RUNNING = ["farm-shop-web-1", "farm-shop-worker-1", "shop-database"]
+RUNNING = ["shop-database", "shop-web-1", "shop-worker-1"]
 BACKUP = """[backup]
 command = 'tar -cf /srv/backup.tar "$@"'
 restore = 'tar -xf /srv/backup.tar'
@@ -46,20 +46,23 @@ def image_ids(lab, node):
 def test_what_cannot_work_is_named_before_anything_changes(lab):
     unfit = "services: {web: {ports: ['10.77.0.11:81:80']}}\nvolumes: {data: {external: true, name: shop_data}}\n"
     stacks.write(lab, {"compose.override.yaml": unfit})
+    compose(lab, "node1", "up --detach --wait")
     status, text = farmctl(lab, "node1", ADD)
     assert (status != 0, "volume data is external" in text, "at 10.77.0.11" in text) == (True, True, True), text
 
     stacks.write(lab, {"compose.override.yaml": "services: {web: {volumes: ['/opt/only-here:/x:ro']}}\n"})
     sh(lab, "node1", "mkdir /opt/only-here")
+    compose(lab, "node1", "up --detach --wait")
     status, text = farmctl(lab, "node1", ADD)
     assert (status != 0, "node2: it lacks /opt/only-here" in text) == (True, True), text
 
-    assert containers(lab, "node1") == ["shop-database", "shop-web-1", "shop-worker-1"]
+    assert containers(lab, "node1") == RUNNING
     assert lab.api("node1").modules().data["modules"] == []
 
 
 def test_a_stack_that_does_not_come_up_runs_again_as_before(lab):
     stacks.write(lab, {"compose.override.yaml": "services: {web: {command: ['false'], restart: 'no'}}\n"})
+    compose(lab, "node1", "up --detach")
     status, text = farmctl(lab, "node1", ADD)
     sh(lab, "node1", f"rm {FOLDER}/compose.override.yaml")
 
@@ -102,9 +105,9 @@ def test_a_container_restarts_alone_and_all_do_after_their_engine(lab):
         return sh(lab, node, f"docker inspect --format '{{{{.State.StartedAt}}}} {{{{.State.Running}}}}' {name}")
 
     node = primary(lab)
-    database, worker = started("shop-database"), started("farm-shop-worker-1")
-    sh(lab, node, "docker kill farm-shop-worker-1")
-    Farm(lab).wait("the worker runs again", lambda: (now := started("farm-shop-worker-1")) != worker and "true" in now)
+    database, worker = started("shop-database"), started("shop-worker-1")
+    sh(lab, node, "docker kill shop-worker-1")
+    Farm(lab).wait("the worker runs again", lambda: (now := started("shop-worker-1")) != worker and "true" in now)
     assert started("shop-database") == database
 
     with Shoppers(lab) as shoppers:
@@ -150,7 +153,7 @@ def test_compose_up_by_hand_on_the_standby_is_reported_and_harms_no_data(lab):
 def test_a_cut_off_primary_lets_none_of_its_containers_out(lab):
     """Its daemons hang, so only its kernel can fence it. The gateway's ping stands for a mail that a worker sends."""
     node = primary(lab)
-    ping = ["docker", "exec", "farm-shop-worker-1", "ping", "-c1", "-W2", "10.77.0.13"]
+    ping = ["docker", "exec", "shop-worker-1", "ping", "-c1", "-W2", "10.77.0.13"]
     assert lab.server(node).run(ping).returncode == 0
     units = "farmd farm-engine farm-mirror@shop"
 
@@ -214,7 +217,7 @@ def test_new_volumes_and_bind_mounts_go_into_the_mirror(lab):
     sh(
         lab,
         primary(lab),
-        "docker exec farm-shop-web-1 sh -c 'for d in uploads www etc/cache; do echo $d >/$d/new; done'",
+        "docker exec shop-web-1 sh -c 'for d in uploads www etc/cache; do echo $d >/$d/new; done'",
     )
     stacks.write(lab, {"limit": "2\n"})
     ctl(lab, "node1", f"deploy {FOLDER} --yes")
@@ -223,7 +226,7 @@ def test_new_volumes_and_bind_mounts_go_into_the_mirror(lab):
     ctl(lab, "node1", "switchover shop")
 
     files = "/uploads/logo /uploads/new /www/new /etc/cache/new /limit"
-    found = sh(lab, primary(lab), f"docker exec farm-shop-web-1 cat {files}").split()
+    found = sh(lab, primary(lab), f"docker exec shop-web-1 cat {files}").split()
     assert (found, page(lab, port=8081)) == (["logo", "uploads", "www", "etc/cache", "2"], "2\n")
 
 

@@ -101,6 +101,7 @@ _AGENT_ACTIONS = tuple(action for action in _ACTIONS if action != "wait")
 MAX_FALL = 100
 _FARM, _LIGHT, _MIRROR = (ModuleMode.FARM,), (ModuleMode.LIGHT,), (ModuleMode.MIRROR,)
 ServiceName = Annotated[str, Field(pattern="^[a-zA-Z0-9._-]+$", max_length=200)]
+_ComposePath = Annotated[str, Field(pattern=r"^[^\x00-\x1f]+$", max_length=1000)]
 _AutoOrManual = Annotated[str, choice(str, ("auto", "manual"))]
 
 
@@ -418,6 +419,12 @@ class ComposeTable(Table):
     """The services that it runs. A change takes effect with the next deployment. Default: all."""
     private_ports: Annotated[list[Port], Field(max_length=MAX_CHECKS)] = Field(default=[])
     """The TCP ports that farmd publishes at the VIP for the project's other modules. Only nodes reach them."""
+    files: Annotated[list[_ComposePath], Field(max_length=MAX_CHECKS)] = Field(default=[])
+    """The Compose files that a deployment reads, as with `-f`. Default: those that Compose finds."""
+    env_files: Annotated[list[_ComposePath], Field(max_length=MAX_CHECKS)] = Field(default=[])
+    """The files with their variables, as with `--env-file`. Default: `.env`."""
+    profiles: Annotated[list[ServiceName], Field(max_length=MAX_CHECKS)] = Field(default=[])
+    """The profiles that a deployment enables, as with `--profile`."""
 
     def value(self) -> ComposeSettings:
         """Return the table as a frozen value."""
@@ -470,8 +477,9 @@ class ModuleFile(Table):
     may name its volumes. Each client then stays on one node, also with the affinity `"client-ip-port"`."""
     disposable: Annotated[list[DataName], Field(max_length=MAX_CHECKS)] = Field(default=[])
     """Data that may be lost, or differ between nodes, such as a cache: a database by its port, and a stack's volumes
-    and folders by their names. `[6379, "cache"]`. Only [such data](../how-to/containers.md#on-all-nodes) may be on each
-    node apart, and only such a database may lose commits in a failover."""
+    and folders by their names. `[6379, "cache", "web:/app/build"]`. Only [such
+    data](../how-to/containers.md#where-the-data-are) may be on each node apart, and only such a database may lose
+    commits in a failover."""
     replicated: Annotated[list[DataName], Field(max_length=MAX_CHECKS), Key(modes=_FARM)] = Field(default=[])
     """Mode `farm`: like `disposable`, for data that are the same on all nodes without farmd: a multi-primary database,
     read replicas, or the port of a proxy before one database."""

@@ -29,6 +29,7 @@ from farmd.config.mirror.reader import overlap
 from farmd.config.module.values import ModuleConfig
 from farmd.daemon.modules.file_users import unequal_users
 from farmd.daemon.modules.libvirt_guests import guest_findings
+from farmd.daemon.modules.stacks import unkept_findings, unkept_watch
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.state_file import StateFile
@@ -102,6 +103,8 @@ class FootprintMonitor(Controller):
         self._here: list[Finding] = []
         self._in_guests: list[Finding] = []
         """The findings about the module's containers, or about its libvirt guest."""
+        self._unkept_watch = unkept_watch(self._config) if self._config.compose else None
+        self._unkept: list[Finding] = []
         self._there: list[Finding] = []
         self._seen: object = None
         """The start time, standby state and listeners at the last full check. A change calls for another check."""
@@ -137,7 +140,7 @@ class FootprintMonitor(Controller):
         """
         if not self._supervisor.machine.serves:
             self._written.stop()
-            self._seen, self._here, self._in_guests, self._there = None, [], [], []
+            self._seen, self._here, self._in_guests, self._unkept, self._there = None, [], [], [], []
             return StepResult()
         ports = _ports_by_cgroup(self._config)
         devices = load_state(self._config.name).devices if self._config.libvirt else ""
@@ -150,6 +153,10 @@ class FootprintMonitor(Controller):
             self._here = await self._check_files_and_ports(ports)
         if is_due:
             self._in_guests = await (self._check_guest() if self._config.libvirt else self._check_containers())
+            if self._unkept_watch:
+                self._unkept = await asyncio.to_thread(
+                    unkept_findings, self._unkept_watch, self._config.name, self._peer
+                )
             self._there = await self._compare_with_standby()
             if not self.findings:
                 self._due_s = time.monotonic() + _AGAIN_S
@@ -162,7 +169,7 @@ class FootprintMonitor(Controller):
     @property
     def findings(self) -> list[Finding]:
         """The findings of the last checks, errors first."""
-        findings = [*self._here, *self._in_guests, *self._there]
+        findings = [*self._here, *self._in_guests, *self._unkept, *self._there]
         return sorted(findings, key=lambda finding: finding.kind.severity is not Severity.ERROR)
 
     async def standby_installation(self) -> InstallationData | None:
@@ -202,7 +209,7 @@ class FootprintMonitor(Controller):
     async def _check_containers(self) -> list[Finding]:
         """Return findings for the data that the containers keep outside the mirror, and for the standby's images."""
         name = self._config.name
-        if self._config.compose:  # Its release has put all data into the mirror.
+        if self._config.compose:
             stack = await asyncio.to_thread(load_stack, name)
             names = {stack.pinned_name(name, key): image.name for key, image in stack.images.items()} if stack else {}
             return await self._check_images(IMAGE_MISSING, self._config.compose.engine, names)

@@ -7,14 +7,17 @@ import asyncio
 import json
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from typing import cast
 
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.net.codec import to_json
-from farmd.compose import node_files, review
-from farmd.compose.engine import PROJECT_LABEL, ContainerEngine, name_of
+from farmd.base.terminal import printable
+from farmd.compose import layers, node_files, review
+from farmd.compose.engine import ContainerEngine, name_of
 from farmd.compose.images import lacking_images
 from farmd.compose.runner import stray_containers
+from farmd.compose.unkept import UnkeptWatch
 from farmd.config import stacks
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import ModuleConfig
@@ -22,6 +25,7 @@ from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, 
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue import stacks as findings
 from farmd.findings.catalogue.databases import STACK_DATA_ON_EACH_NODE
+from farmd.findings.catalogue.footprint import STACK_DATA_NOT_MIRRORED, STACK_WRITES_NOT_MIRRORED
 from farmd.findings.finding import Finding
 from farmd.host import systemd, writes
 from farmd.model.cluster.nodes import Role
@@ -45,6 +49,8 @@ class ComposeStacks(Controller):
         self._me = config.me.name
         modules = config.modules if config.me.role is Role.NODE else ()
         self._modules = [module for module in modules if module.compose and module.is_on(self._me)]
+        self._unkept = {module.name: unkept_watch(module) for module in self._modules if module.pair is None}
+        """The footprint of a mirror has its own."""
 
     async def step(self) -> StepResult:
         """Write each stack's settings, ask its engine about images and containers, and remove former stacks."""
@@ -78,7 +84,8 @@ class ComposeStacks(Controller):
                 hosts |= dict.fromkeys(other.compose.services, str(other.vips[0]))
         site_port = module.site.port if module.site else 0
         vips = list(map(str, module.vips))
-        settings = node_files.StackSettings(module.compose, vips, hosts, site_port, list(module.uploads))
+        disposable = [*module.disposable, *module.replicated]
+        settings = node_files.StackSettings(module.compose, vips, hosts, site_port, list(module.uploads), disposable)
         if node_files.load_settings(module.name) != settings:
             stacks.settings_file(module.name).parent.mkdir(exist_ok=True)
             node_files.save(settings, stacks.settings_file(module.name))
@@ -91,14 +98,17 @@ class ComposeStacks(Controller):
         found = []
         try:
             # Listed first: a container that is older than the moment at which its unit rests is no new start's.
-            own = await asyncio.to_thread(engine.containers, PROJECT_LABEL, stacks.project(name))
+            own = await asyncio.to_thread(engine.containers_of, name)
             if own and not await asyncio.to_thread(stacks.run_folder(name).exists):
-                for container in own:
-                    await asyncio.to_thread(engine.remove, container, with_volumes=True)
+                await asyncio.to_thread(layers.remove_keeping, engine, name, own)
             if (stack := await asyncio.to_thread(node_files.load_stack, name)) is None:
                 return []
-            if places := review.unshared_data(stack, (*module.uploads, *module.disposable, *module.replicated)):
-                found.append(STACK_DATA_ON_EACH_NODE(module=name, places=places))
+            unkept = await asyncio.to_thread(self._unkept[name].places) if name in self._unkept else []
+            places = review.unshared_data(stack, (*module.uploads, *module.disposable, *module.replicated))
+            if places := [*places, *(f"{place.title} ({place.name})" for place in unkept)]:
+                found.append(STACK_DATA_ON_EACH_NODE(module=name, places=list(map(printable, places))))
+            if (state := await asyncio.to_thread(node_files.load_state, name)) and state.is_recovering:
+                found.append(findings.STACK_RECOVERS(cause=printable(state.awaited), **about))
             if lacking := await asyncio.to_thread(lacking_images, engine, name, stack):
                 found.append(findings.IMAGE_MISSING(images=[stack.images[lack].name for lack in lacking], **about))
             strays = await asyncio.to_thread(stray_containers, engine, name, module.compose)
@@ -117,6 +127,27 @@ class ComposeStacks(Controller):
         except FarmError as error:
             return error.cause
         return end.failure
+
+
+def unkept_watch(module: ModuleConfig) -> UnkeptWatch:
+    """Return a watch for the data of the stack `module` that nothing keeps."""
+    assert module.compose is not None
+    return UnkeptWatch(module.name, module.compose.engine, (*module.uploads, *module.disposable, *module.replicated))
+
+
+def unkept_findings(watch: UnkeptWatch, module: str, standby: str) -> list[Finding]:
+    """Return a finding for each place in which the mirrored stack `module` has data that `standby` lacks. Blocks."""
+    found = []
+    with suppress(OSError):  # `ComposeStacks` reports an engine that is away.
+        for place in watch.places():
+            kind = STACK_DATA_NOT_MIRRORED if place.is_certain else STACK_WRITES_NOT_MIRRORED
+            values = {
+                "places": [printable(place.title)],
+                "step": printable(place.remedy),
+                "name": printable(place.name),
+            }
+            found.append(kind(module=module, standby=standby, **values))
+    return found
 
 
 async def _lacking(body: ContainerNeeds) -> LackingData:

@@ -40,6 +40,10 @@ CONTAINER_WRITES_NOT_MIRRORED = CONTAINER_DATA_NOT_MIRRORED.variant(
     "add {local:,} to `local` " + _LOCAL,
     varying=("places", "local"),
 )
+STACK_DATA_NOT_MIRRORED = CONTAINER_DATA_NOT_MIRRORED.variant(
+    remedy="To keep them, {step}. If they may be lost, add {name} to `disposable` with `farmctl module edit {module}`"
+)
+STACK_WRITES_NOT_MIRRORED = STACK_DATA_NOT_MIRRORED.variant(severity=Severity.WARNING, varying=("places",))
 CONTAINERS_NOT_EXAMINED = warning(
     "containers-not-examined",
     "farmd cannot tell whether the containers of module {module} keep all their data in the mirror: {cause}",

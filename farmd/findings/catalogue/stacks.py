@@ -27,9 +27,17 @@ ENGINE_AWAY = error(
 STRAY_CONTAINERS = error(
     "stray-containers",
     "somebody has started {containers} on {node}, beside {module}. They do not have its data, and may have its ports",
-    "Run `docker compose down` there, or `podman compose down`. farmd removes them when {module} starts on {node}",
+    "Remove them with `docker rm --force`, or with Podman. farmd does so when {module} starts on {node}",
     runbook=_GUIDE,
     logged_as="module.stray",
+)
+STACK_RECOVERS = error(
+    "stack-recovers",
+    "{module} is not up yet on {node}: {cause}",
+    "farmd restarts nothing, because a database may be recovering. See `farmctl logs {module}`. To give up, run "
+    "`farmctl module restart {module}`, or `farmctl switchover {module}`",
+    runbook=_GUIDE,
+    varying=("cause",),
 )
 STACK_NOT_SET_UP = error(
     "stack-not-set-up",
@@ -63,7 +71,7 @@ STACK_PATH_MISSING = refusal(
     "stack-path-missing",
     "{node}",
     "it lacks {paths}, which the containers mount",
-    "Nothing has changed. Copy that to {node}, or move it into the folder of the Compose file",
+    "Nothing has changed. Copy or mount that on {node}, or move it into the folder of the Compose file",
     runbook=_GUIDE,
 )
 STACK_UNFIT = refusal(

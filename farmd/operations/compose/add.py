@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from ipaddress import ip_address
@@ -13,7 +14,7 @@ from farmd.apps.account import listening_ports
 from farmd.apps.translation import free_site_port
 from farmd.base.phrases import listed
 from farmd.base.terminal import printable
-from farmd.compose import reading, translation
+from farmd.compose import places, reading, review, running, translation
 from farmd.compose.override import HTTP_PORT
 from farmd.compose.reading import PlainProject
 from farmd.compose.stack import Stack
@@ -37,7 +38,7 @@ from farmd.operations.compose.deploy import KIND_NAME, StackOrder
 from farmd.operations.module_add import NewModule, plan_mirror
 from farmd.operations.module_change import refuse_other_edits
 from farmd.operations.operator import Operator
-from farmd.operations.progress import Progress, Steps
+from farmd.operations.progress import Progress, Steps, warnings_of
 
 _HTTPS_PORT = 443
 
@@ -55,10 +56,12 @@ def add_stack(
     refuse_unfit_clients(wanted)
     vip = _vip(cluster, wanted.vip)
     with release.reading_folder(folder):
-        project = PlainProject(reading.engine_for(folder), folder)
+        engine = reading.engine_for(folder)
+        release.require_compose(engine)
+        project = running.project_in(engine, folder, new.name)
     compose_config = yield from release.read_config(project)
     project = replace(project, name=compose_config["name"])
-    stack = release.draft_stack(project, compose_config, picked, is_mirrored=bool(wanted.other))
+    stack = release.draft_stack(project, compose_config, picked, is_mirrored=bool(wanted.other), uploads=new.uploads)
     texts = module_texts(cluster)
     name = _module_name(new.name, project.name, picked)
     if name in texts:
@@ -66,16 +69,21 @@ def add_stack(
     refuse_other_edits(cluster, config, name)
     _refuse_unknown_uploads(stack, new.uploads)
     accepted = {str(Path(given)) for given in (*new.uploads, *new.disposable, *new.replicated)}
-    release.refuse_obstacles(stack, name, texts, [vip], accepted)
+    stack, differences = release.as_it_runs(project, stack, accepted)
+    _refuse_disposable_mirrored(stack, new.disposable)
+    release.refuse_obstacles(stack, name, texts, [vip], accepted, differences)
     mirror = plan_mirror(cluster, config, wanted.other, operator)[0] if wanted.other else {}
     release.require_nodes(cluster, project.engine.name, stack, [wanted.other] if wanted.other else ())
     if cluster.is_dry_run:
-        yield Progress("plan", "no image is fetched or built, so their ports and volumes are left out", kind="remark")
+        if not all(image.id for image in stack.images.values()):
+            remark = "no image is fetched or built, so their ports and volumes are left out"
+            yield Progress("plan", remark, kind="remark")
     else:
         stack = yield from release.with_images(project, stack, None, is_first=True)
         release.refuse_obstacles(stack, name, texts, [vip], accepted)  # Now with the ports and volumes of the images.
 
-    compose = stacks.ComposeSettings(project.name, project.engine.name, tuple(picked))
+    chosen = project.files, project.env_files, project.profiles
+    compose = stacks.ComposeSettings(project.name, project.engine.name, tuple(picked), (), *chosen)
     site = {"hosts": wanted.hosts, "port": _site_port(name, stack, texts, wanted.ports)} if wanted.hosts else {}
     text = translation.with_private_ports(translation.module_text(name, compose, vip, mirror=mirror, site=site), stack)
     ports = translation.served_ports(stack, text) | (set() if site else set(map(_parse_port, wanted.ports)))
@@ -88,7 +96,8 @@ def add_stack(
 
     steps = tuple(PlanStep("add-module", f"All nodes get the module {module}") for module in changes)
     steps += (PlanStep("deploy", f"Stop the plain Compose, and start {name} as its first release"),)
-    notes = _notes(name, stack, wanted.other, has_clients=bool(ports or site))
+    yield from warnings_of("plan", map(printable, review.warnings(stack)))
+    notes = _notes(project, stack, new, has_clients=bool(ports or site))
     plan = ChangePlan(f"Add module {name}", steps, (GUESSED,))
     yield from propose(cluster, plan, changes[name], list(map(printable, notes)))
     source = yield from release.write_release(stack, None)
@@ -106,13 +115,19 @@ def _refuse_unfit_options(new: NewModule) -> None:
     unfit["--access-log"] = new.access_logs
     for option in filter(unfit.get, unfit):
         raise findings.STACK_USAGE.error(subject=option, cause="it is not for a Compose file", step="Leave it out")
-    if wanted.other and new.disposable:
-        cause = "a mirror has all of a stack's data"
-        raise findings.STACK_USAGE.error(subject="--disposable", cause=cause, step="Leave it out, or --with")
     if wanted.hosts and wanted.other:
         cause = "the proxy sends requests only to modules that run on all nodes"
         step = "Add the database with --service and --with, and then the other services with --host"
         raise findings.STACK_USAGE.error(subject="--host", cause=cause, step=step)
+
+
+def _refuse_disposable_mirrored(stack: Stack, disposable: Sequence[str]) -> None:
+    """Raise BadRequest if one of `disposable` is a port, or would be in the mirror of `stack`."""
+    mirrored = {stack.data_name(data.service, data.mount) for data in stack.data_mounts()}
+    for name in disposable if stack.is_mirrored else ():
+        if name in mirrored or "/" not in name:
+            subject, cause = f"--disposable {printable(name)}", "a mirror has all of a stack's volumes and folders"
+            raise findings.STACK_USAGE.error(subject=subject, cause=cause, step="Leave it out, or --with")
 
 
 def _refuse_unknown_uploads(stack: Stack, uploads: Sequence[str]) -> None:
@@ -167,18 +182,21 @@ def _parse_port(text: str) -> translation.ServedPort:
     return int(match[1]), match[2] or "tcp"
 
 
-def _notes(name: str, stack: Stack, other: str, *, has_clients: bool) -> Iterator[str]:
-    """Yield what the operator should know of the module `name` for `stack`. `other` is its standby, or ""."""
+def _notes(project: PlainProject, stack: Stack, new: NewModule, *, has_clients: bool) -> Iterator[str]:
+    """Yield what the operator should know of the module `new` for `stack`, which is made from `project`."""
     services = listed(list(stack.services))
-    if other:
+    if project.options:
+        yield f"the project {project.name} was started with {shlex.join(project.options)}, and farmd goes by that"
+    if other := new.wanted.other:
         yield f"{services} will run on this node or on {other}, which gets the images from here"
-        if titles := list(dict.fromkeys(data.title for data in stack.data_mounts())):
-            yield f"farmd stops the stack, and copies {listed(titles)} into the mirror. The originals stay"
+        if stack.data_mounts():
+            yield "farmd stops the stack, and copies its data into the mirror. The originals stay"
     else:
         yield f"{services} will run on all nodes, which get the folder and the images from here"
+    yield from places.place_lines(stack, new.disposable, new.replicated)
     if private := stack.private_ports():
         ports = listed([f"{port.service}:{port.port}" for port in private])
         yield f"the file's other services reach {ports} at the VIP. Only the nodes may connect there"
     if not has_clients:
-        yield "the stack publishes no port beyond loopback, so the VIP gets no rule. With a host's network, give --port"
+        yield "the stack publishes no port beyond loopback, so the VIP gets no rule"
     yield f"from now on, update it with `farmctl deploy {stack.folder}`, and do not run `compose up` there"

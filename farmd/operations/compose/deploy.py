@@ -73,6 +73,8 @@ class StackProgress:
     """The services that a plain Compose ran on the first leader."""
     has_data: bool = False
     """The plain Compose's data are copied."""
+    former_ports: list[tuple[int, str]] = field(default_factory=list)
+    """Those of the release before."""
 
 
 StackRun = Run[StackOrder, StackProgress]
@@ -151,8 +153,8 @@ def _add(deployment: StackRun) -> Steps[Progress]:
     cluster, order, state = deployment.cluster, deployment.order, deployment.state
     name, stack = order.name, _stack_in(order.release.source)
     refuse_spread_data(stack, name, _checked_module_text(cluster, order), None)
-    engine = stack_modules(order.new_modules)[name].engine
-    project = plain.plain_project(engine, stack)
+    project = plain.plain_project(stack_modules(order.new_modules)[name], stack)
+    engine = project.engine.name
     first_data = {"data_of": name, "data_on": deployment.record.leader} if stack.is_mirrored else {}
     try:
         state.plain_services = plain.running_services(project, stack)
@@ -206,9 +208,9 @@ def _update(deployment: StackRun) -> Steps[Progress]:
             refuse_spread_data(new, name, texts[name], old)
         if old and new.is_mirrored:
             yield Progress("restart", _restart_text(name), kind="warning")
-        deployment.state.former = {name: texts[name]}
-        deployment.save()
         old_ports, new_ports = served_ports(old, texts[name]), served_ports(new, texts[name])
+        deployment.state.former, deployment.state.former_ports = {name: texts[name]}, sorted(old_ports)
+        deployment.save()
         during = with_rules(with_private_ports(texts[name], old, new), old_ports - new_ports, ())
         yield from change_modules(cluster, {name: during})
         last = yield from _release(cluster, order, release, is_first=old is None)
@@ -269,7 +271,8 @@ def _undo(deployment: StackRun) -> Steps[None]:
     elif text := former.get(order.name):
         # The operation may have been cut off after the commit, so the published release decides.
         if stack := released_stack(cluster, order.name):
-            text = with_private_ports(text, stack)
+            old_ports, ports = set(deployment.state.former_ports), served_ports(stack, text)
+            text = with_rules(with_private_ports(text, stack), old_ports - ports, ports - old_ports)
         yield from change_modules(cluster, {order.name: text})
     deployment.state = StackProgress()
     remove_unpacked(order.release.source)
@@ -280,7 +283,7 @@ def _start_plain(deployment: StackRun) -> Steps[None]:
     order, state = deployment.order, deployment.state
     with suppress(FarmError):  # Another node has neither the release nor the plain containers.
         stack = _stack_in(order.release.source)
-        project = plain.plain_project(stack_modules(order.new_modules)[order.name].engine, stack)
+        project = plain.plain_project(stack_modules(order.new_modules)[order.name], stack)
         try:
             if state.has_data and not project.containers(stack.images):
                 yield from plain.give_data_back(order.name, project, stack, only_anonymous=True)

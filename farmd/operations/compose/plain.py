@@ -11,7 +11,7 @@ from pathlib import Path
 from farmd.base.clock import utc_text
 from farmd.base.phrases import in_bytes
 from farmd.compose import data, reading
-from farmd.compose.engine import ContainerEngine, service_of
+from farmd.compose.engine import service_of
 from farmd.compose.reading import PlainProject
 from farmd.compose.stack import Stack
 from farmd.config import stacks
@@ -21,9 +21,9 @@ from farmd.operations.progress import Progress, Steps, slow_call
 _SPARE_BYTES = 256 << 20
 
 
-def plain_project(engine: str, stack: Stack) -> PlainProject:
-    """Return the user's own project, from which `stack` was first made."""
-    return PlainProject(ContainerEngine(engine), Path(stack.home), stack.config["name"])
+def plain_project(compose: stacks.ComposeSettings, stack: Stack) -> PlainProject:
+    """Return the user's own project, from which `stack` was first made. `compose` are its module's settings."""
+    return PlainProject.of_module(compose, Path(stack.home))
 
 
 def running_services(project: PlainProject, stack: Stack) -> list[str]:
@@ -54,7 +54,7 @@ def prepare_return(name: str, project: PlainProject, stack: Stack) -> Path | Non
     A folder with other files than the release stays as it is. Then the result is a copy of the release's folder.
     """
     released = stacks.release_folder(name) / stacks.PROJECT_FOLDER
-    if not reading.has_compose_file(project.folder):
+    if not project.has_files:
         data.copy(released, project.folder)
     for service, image in stack.images.items():
         if "@" not in image.name:  # An older image under that name might not read the data.

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import shlex
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -15,9 +16,11 @@ from farmd.apps.translation import module_values
 from farmd.base.errors import reason_and_file
 from farmd.base.phrases import listed
 from farmd.base.terminal import printable
-from farmd.compose import reading, review
-from farmd.compose.engine import service_of
+from farmd.compose import binds, reading, review, running, unkept
+from farmd.compose.binds import BindKind
+from farmd.compose.engine import ContainerEngine, service_of
 from farmd.compose.images import stack_image
+from farmd.compose.node_files import load_stack
 from farmd.compose.reading import PlainProject
 from farmd.compose.stack import Stack, StackImage
 from farmd.compose.translation import compose_settings
@@ -46,19 +49,30 @@ def reading_folder(folder: Path) -> Iterator[None]:
         raise findings.COMPOSE_UNREAD.error(folder=folder, cause=printable(reason_and_file(error))) from error
 
 
-def read_config(project: PlainProject) -> Steps[dict[str, Any]]:
-    """Return the configuration of `project`, and yield Compose's warnings. Raises FarmError."""
+def require_compose(engine: ContainerEngine) -> None:
+    """Raise Refused unless this node's `engine` answers, and has Docker Compose."""
     try:
-        reading.require_compose(project.engine)
+        reading.require_compose(engine)
     except OSError as error:
         raise findings.COMPOSE_MISSING.error(node="this node", cause=reason_and_file(error)) from error
+
+
+def read_config(project: PlainProject) -> Steps[dict[str, Any]]:
+    """Return the configuration of `project`, and yield Compose's warnings. Raises FarmError."""
     with reading_folder(project.folder):
         config, warnings = project.read_config()
     yield from warnings_of("compose", map(printable, warnings))
     return config
 
 
-def draft_stack(project: PlainProject, config: dict[str, Any], picked: Sequence[str], *, is_mirrored: bool) -> Stack:
+def draft_stack(
+    project: PlainProject,
+    config: dict[str, Any],
+    picked: Sequence[str],
+    *,
+    is_mirrored: bool,
+    uploads: Collection[str] = (),
+) -> Stack:
     """Return the stack for the `picked` services of `config`, or for all, with images that are only named yet."""
     known = config.get("services") or {}
     if unknown := [service for service in picked if service not in known] or ([] if known else ["at all"]):
@@ -67,23 +81,68 @@ def draft_stack(project: PlainProject, config: dict[str, Any], picked: Sequence[
         raise findings.STACK_USAGE.error(subject=project.folder, cause=cause, step=step)
     images = {name: StackImage(known[name].get("image") or f"{config['name']}-{name}", "") for name in picked or known}
     with reading_folder(project.folder):
-        data_binds = reading.data_binds(config, images, project.folder)
-    folder = str(project.folder)
-    return Stack(folder, config, images, folder, is_mirrored, data_binds, made_ns=time.time_ns())
+        data_binds = binds.of_kind(binds.writable_binds(config, images, project.folder), BindKind.DATA)
+        shares = binds.shares(config, images)
+    return Stack(
+        folder=str(project.folder),
+        config=config,
+        images=images,
+        home=str(project.folder),
+        is_mirrored=is_mirrored,
+        data_binds=data_binds,
+        made_ns=time.time_ns(),
+        keeps_names=not picked,
+        shares=shares,
+        uploads=sorted(str(Path(name)) for name in uploads),
+        read_files=[*project.files, *project.env_files],
+    )
+
+
+def as_it_runs(project: PlainProject, stack: Stack, declared: Collection[str]) -> tuple[Stack, list[str]]:
+    """Return `stack` with the images of the containers that the plain `project` has, so protecting it updates nothing.
+
+    Also return a sentence for each thing of those containers that the module would not have. `declared` are the names
+    of the data that may be lost. Raises FarmError.
+    """
+    with reading_folder(project.folder):
+        containers, images = project.containers(), dict(stack.images)
+        own = project.containers(stack.images)
+        for container in sorted(own, key=lambda container: container["State"]["Running"]):
+            if image := project.engine.find("images", container["Image"]):
+                images[service_of(container)] = stack_image(images[service_of(container)].name, image)
+        stack = replace(stack, images=images)
+        stack = replace(stack, jobs=running.finished_jobs(stack, own))
+        sentences = running.differences(project.engine, stack, containers)
+        sentences += running.network_obstacles(project.engine, stack)
+        return stack, [*sentences, *map(_unkept_text, unkept.container_places(project.engine, stack, own, declared))]
+
+
+def _unkept_text(place: unkept.UnkeptPlace) -> str:
+    return f"nothing would keep {place.title}: {place.remedy}, or give --disposable {shlex.quote(place.name)}"
 
 
 def refuse_obstacles(
-    stack: Stack, name: str, texts: Mapping[str, str], vips: Collection[str], accepted: Collection[str]
+    stack: Stack,
+    name: str,
+    texts: Mapping[str, str],
+    vips: Collection[str],
+    accepted: Collection[str],
+    more: Sequence[str] = (),
 ) -> None:
     """Raise Refused with all that keeps the module `name` at `vips` from running `stack` beside the modules `texts`.
 
-    `accepted` are the names of the data that each node may have for itself.
+    `accepted` are the names of the data that each node may have for itself. `more` are obstacles that the caller knows.
     """
     elsewhere: set[str] = set()
-    for other, compose in stack_modules(texts).items():
-        if other != name and compose.project == stack.config["name"]:
+    others = {other: compose for other, compose in stack_modules(texts).items() if other != name}
+    for compose in others.values():
+        if compose.project == stack.config["name"]:
             elsewhere.update(compose.services or stack.config["services"])
-    _refuse(stack, review.obstacles(stack, vips, elsewhere, accepted), exists=name in texts, module=name)
+    obstacles = review.obstacles(stack, vips, elsewhere, accepted)
+    with reading_folder(Path(stack.folder)):
+        obstacles += review.clashes(stack, {other: live for other in others if (live := load_stack(other))})
+        obstacles += map(_unkept_text, unkept.node_places(stack, accepted))
+    _refuse(stack, [*obstacles, *more], exists=name in texts, module=name)
 
 
 def accepted_data(text: str, earlier: Stack | None) -> set[str]:
@@ -93,7 +152,11 @@ def accepted_data(text: str, earlier: Stack | None) -> set[str]:
     """
     values = module_values(text)
     names = {str(Path(str(name))) for key in ("uploads", "disposable", "replicated") for name in values.get(key, ())}
-    return names | (review.spread_names(earlier) if earlier else set())
+    if earlier is None:
+        return names
+    mounts = (mount for service in earlier.images for mount in earlier.declared_mounts(service))
+    bound = {mount["source"] for mount in mounts if mount["type"] == "bind" and not mount.get("read_only")}
+    return names | review.spread_names(earlier) | bound
 
 
 def refuse_spread_data(stack: Stack, name: str, text: str, earlier: Stack | None) -> None:
@@ -112,19 +175,17 @@ def _refuse(stack: Stack, obstacles: Sequence[str], *, exists: bool, module: str
 def with_images(project: PlainProject, stack: Stack, earlier: Stack | None, *, is_first: bool) -> Steps[Stack]:
     """Return `stack` with the ID of each image. Raises FarmError.
 
-    A release that `is_first` takes those that the project's containers run, so protecting it updates nothing. Any
-    other builds anew. An image that this node lacks by name is that of the `earlier` release, or is pulled.
+    An ID that `stack` has stays. A release that `is_first` builds only what this node lacks, and any other builds anew.
+    An image that this node lacks by name is that of the `earlier` release, or is pulled.
     """
     images = {}
     for service, settings in stack.services.items():
         name = wanted = stack.images[service].name
         before = earlier.images.get(service) if earlier else None
         try:
-            containers = project.containers([service]) if is_first else []
-            running = [item["Image"] for item in containers if item["State"]["Running"] and service_of(item)]
             is_here = project.engine.find("images", name) is not None
-            if running:
-                wanted = running[0]
+            if stack.images[service].id:
+                wanted = stack.images[service].id
             elif "build" in settings and not (is_first and is_here):
                 yield Progress("build", f"building the image of {service}")
                 yield from slow_call(partial(project.compose, "build", service), f"the image of {service}")
@@ -148,7 +209,7 @@ def require_nodes(cluster: Clients, engine: str, stack: Stack, only: Collection[
 
     With `only`, just those nodes are asked.
     """
-    needs = ContainerNeeds(engine, paths=reading.node_paths(stack), compose=True)
+    needs = ContainerNeeds(engine, paths=reading.node_paths(stack), compose=True, shares=stack.shares)
     for member in nodes_of(cluster):
         node = member["name"]
         if member["self"] or member["state"] in SILENT or (only and node not in only):
@@ -189,7 +250,9 @@ def name_left_out(stack: Stack, *, is_whole: bool) -> Steps[None]:
 def _data_of_others(stack: Stack) -> Iterator[str]:
     """Yield the places of the project's folders that only the services of other modules mount, and may write."""
     own = [Path(path) for path in (*stack.given_paths(), *stack.data_binds)]
-    for source in reading.data_binds(stack.config, stack.other_services, Path(stack.folder)):
+    for source in binds.of_kind(
+        binds.writable_binds(stack.config, stack.other_services, Path(stack.folder)), BindKind.DATA
+    ):
         inner = stack.in_folder(source)
         if inner is not None and not any(path.is_relative_to(source) for path in own):
             yield str(stacks.PROJECT_FOLDER / inner)

@@ -45,7 +45,7 @@ def prepare_stack_return(name: str, text: str, *, is_wanted: bool) -> Callable[[
     try:
         if (stack := load_stack(name)) is None:
             return None
-        project = plain.plain_project(stack_modules({name: text})[name].engine, stack)
+        project = plain.plain_project(stack_modules({name: text})[name], stack)
         released = plain.prepare_return(name, project, stack)
         starts = is_wanted and (stack.is_mirrored or bool(project.containers(stack.images)))
     except OSError as error:
@@ -77,7 +77,7 @@ def _give_back(
             raise _failure(name, "the copy of its uploads", error, step) from error
         kept = f". Its uploads are back in its volumes and folders on this node. All nodes keep {STACK_UPLOADS / name}"
         kept += f", and what the volumes held before is in {aside}" if aside.exists() else ""
-    start = f"cd {stack.home} && {project.engine.name} compose up -d"
+    start = project.start_command
     if released:  # Other files might not fit the data.
         warning = f"{stack.home} differs from the release that has run, which is kept in {released}. Compare them first"
         yield Progress("kept", warning, kind="warning")

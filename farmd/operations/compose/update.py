@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -12,8 +12,9 @@ from farmd.apps.translation import module_values
 from farmd.base.files.checkout import commit_note
 from farmd.base.phrases import listed
 from farmd.base.terminal import printable
-from farmd.compose import reading
+from farmd.compose import reading, review
 from farmd.compose.engine import ContainerEngine
+from farmd.compose.node_files import load_stack
 from farmd.compose.reading import PlainProject
 from farmd.compose.stack import Stack, StackImage
 from farmd.config import stacks
@@ -51,29 +52,26 @@ def _changed_stacks(cluster: Clients, folder: Path, module: str) -> Steps[dict[s
     """Check the `folder`, and return the new and the earlier release of each stack that differs, a database's first."""
     texts = module_texts(cluster)
     modules = release.stack_modules(texts)
-    if module:
-        project = PlainProject(ContainerEngine(modules[module].engine), folder, modules[module].project)
-    else:
-        project = PlainProject(ContainerEngine(next(iter(modules.values())).engine), folder)
-    config = yield from release.read_config(project)
-    names = [module] if module else [name for name, compose in modules.items() if compose.project == config["name"]]
-    if not names:
-        raise findings.NO_SUCH_STACK.error(subject=f"{folder}, whose project is {config['name']}")
+    names = [module] if module else _modules_of(folder, modules)
     values = {name: module_values(texts[name]) for name in names}
     changed: dict[str, tuple[Stack, Stack | None]] = {}
     for name in sorted(names, key=lambda name: values[name].get("mode") != "mirror"):
         require_holder(cluster, name, texts[name])
-        project = PlainProject(ContainerEngine(modules[name].engine), folder, config["name"])
+        project = PlainProject.of_module(modules[name], folder)
+        release.require_compose(project.engine)
+        config = yield from release.read_config(project)
         earlier = released_stack(cluster, name)
         is_mirrored = values[name].get("mode") == "mirror"
-        stack = release.draft_stack(project, config, modules[name].services, is_mirrored=is_mirrored)
+        uploads = values[name].get("uploads", ())
+        stack = release.draft_stack(project, config, modules[name].services, is_mirrored=is_mirrored, uploads=uploads)
         vips = [table["address"] for table in values[name].get("vip", ())]
         release.refuse_obstacles(stack, name, texts, vips, release.accepted_data(texts[name], earlier))
         _refuse_lost_variables(name, folder)
+        _refuse_lost_shares(stack, earlier)
         release.require_nodes(cluster, project.engine.name, stack, values[name].get("nodes", ()))
         stack = yield from release.with_images(project, stack, earlier, is_first=False)
         release.refuse_spread_data(stack, name, texts[name], earlier)  # Now with the volumes of the images.
-        stack = replace(stack, home=earlier.home if earlier else stack.home)
+        stack = replace(stack, home=earlier.home, jobs=earlier.jobs) if earlier else stack
         with release.reading_folder(folder):
             yield from warnings_of("plan", map(printable, _warnings(stack, earlier)))
         if earlier and earlier.digest == stack.digest:
@@ -84,6 +82,39 @@ def _changed_stacks(cluster: Clients, folder: Path, module: str) -> Steps[dict[s
             yield from release.name_left_out(stack, is_whole=True)
         yield Progress("plan", printable("\n".join(_differences(name, stack, earlier))), kind="remark")
     return changed
+
+
+def modules_from(folder: Path, names: Iterable[str]) -> list[str]:
+    """Return those of the stacks `names` whose live release on this node, or whose first, was made from `folder`."""
+    with release.reading_folder(folder):
+        return [name for name in names if (live := load_stack(name)) and str(folder) in (live.home, live.folder)]
+
+
+def _modules_of(folder: Path, modules: Mapping[str, stacks.ComposeSettings]) -> list[str]:
+    """Return those of `modules` that run the project in `folder`. Raises FarmError if there is none."""
+    projects = sorted({modules[name].project for name in modules_from(folder, modules)})
+    if len(projects) > 1:
+        cause = f"it runs as the projects {listed(projects)}"
+        raise findings.STACK_USAGE.error(subject=folder, cause=cause, step="Name a module with --to")
+    if not projects:
+        engine = ContainerEngine(next(iter(modules.values())).engine)
+        release.require_compose(engine)
+        with release.reading_folder(folder):
+            projects = [PlainProject(engine, folder).read_config()[0]["name"]]
+    if not (names := [name for name, compose in modules.items() if compose.project in projects]):
+        raise findings.NO_SUCH_STACK.error(subject=f"{folder}, whose project is {projects[0]}")
+    return names
+
+
+def _refuse_lost_shares(stack: Stack, earlier: Stack | None) -> None:
+    """Raise BadRequest if `stack` would write to the node's disk where its `earlier` release has a file server."""
+    if earlier is None:
+        return
+    for share in map(Path, earlier.shares):
+        path = stack.folder / share.relative_to(earlier.folder) if share.is_relative_to(earlier.folder) else share
+        if str(path) in stack.data_binds:
+            cause, step = f"no file server is mounted at {path}", f"Mount it, or deploy from {earlier.folder}"
+            raise findings.STACK_USAGE.error(subject=stack.folder, cause=cause, step=step)
 
 
 def _refuse_lost_variables(name: str, folder: Path) -> None:
@@ -112,9 +143,10 @@ def _warnings(stack: Stack, earlier: Stack | None) -> Iterator[str]:
     """Yield what `stack` does to data that its owner may not expect after the `earlier` release. Raises OSError."""
     if earlier is None:
         return
+    yield from sorted(set(review.warnings(stack)) - set(review.warnings(earlier)))
     places = {data.place for data in earlier.data_mounts()}
     if titles := sorted({data.title for data in stack.data_mounts() if data.place not in places}):
-        yield f"{listed(titles)} is new in the mirror, and gets only the files of its image or of this folder"
+        yield f"{listed(titles)} is new in the mirror, and gets only the files of its image, this folder or the node"
     for folder in reading.changed_data_folders(stack, earlier.made_ns):
         if any(data.mount.get("source") == str(folder) and data.place in places for data in stack.data_mounts()):
             yield f"the changes in {folder} are not deployed: containers use the mirror's copy of a writable folder"

@@ -96,10 +96,34 @@ def test_a_change_in_a_mirrored_folder_is_noticed(stack, tmp_path):
     assert reading.changed_data_folders(stack, changed_ns - 1) == [tmp_path / "shop/media"]
 
 
-@pytest.mark.parametrize("source", ["/", "/var/run/docker.sock", "/etc/localtime", "/var/log/shop", "/dev/bus", "/srv"])
-def test_what_is_the_nodes_own_stays_out_of_the_mirror(source, tmp_path):
-    config = shop(web={"volumes": [bind(source, "/x")]}).config
-    assert reading.data_binds(config, ["web"], tmp_path) == []
+def test_a_link_that_gets_another_target_is_a_change(stack, tmp_path):
+    (link := tmp_path / "shop/conf/current").symlink_to(tmp_path)
+    before = reading.files_digest(stack)
+    link.unlink()
+    link.symlink_to(tmp_path / "shop")
+    assert reading.files_digest(stack) != before
+
+
+def test_uploads_come_from_the_users_folder_and_never_from_a_release(stack, tmp_path, monkeypatch):
+    stack = replace(stack, is_mirrored=False, uploads=["media"])
+    release(stack)
+    for node, home in (("first", stack.home), ("later", "/nowhere")):
+        monkeypatch.setattr(data, "STACK_UPLOADS", tmp_path / node)
+        data.make_upload_folders(ContainerEngine("docker"), "shop", replace(stack, home=home), ["media"])
+
+    assert files(tmp_path / "first/shop/media").keys() == {"logo", "thumbs/1"}
+    assert list((tmp_path / "later/shop/media").iterdir()) == []
+
+
+def test_a_folder_of_the_node_that_is_new_in_the_mirror_brings_its_files(stack, tmp_path):
+    take_over(stack)
+    (outside := tmp_path / "outside").mkdir()
+    (outside / "rows").write_text("all rows")
+    stack = shop("web", data_binds=[str(outside)], web={"volumes": [bind(str(outside), "/db")]})
+
+    data.make_missing(ContainerEngine("docker"), "shop", stack)
+
+    assert files(stacks.data_folder("shop") / stack.data_mounts()[0].place) == {"rows": "all rows"}
 
 
 def test_a_release_has_only_those_ignored_files_that_the_stack_needs(stack, tmp_path):

@@ -132,22 +132,6 @@ def test_an_ordinary_stack_has_no_obstacle_whole_or_in_two_modules():
     assert (review.unshared_data(shop()), review.unshared_data(shop(is_mirrored=False))) == ([], ["the volume data"])
 
 
-@pytest.mark.parametrize(
-    ("web", "grant"),
-    [
-        ({}, ""),
-        ({"volumes": [bind("/srv/shop/conf", "/c", read_only=True), bind("/etc/localtime", "/t", read_only=True)]}, ""),
-        ({"security_opt": ["no-new-privileges:true"]}, ""),
-        ({"privileged": True}, "`privileged`"),
-        ({"pid": "host"}, "`pid`"),
-        ({"volumes": [bind("/run/docker.sock", "/s", read_only=True)]}, "the mount of /run/docker.sock"),
-        ({"volumes": [bind("/srv/shop/a", "/a"), bind("/srv/shop/a/b", "/b")]}, "the mount of /srv/shop/a"),
-    ],
-)
-def test_a_service_that_could_become_root_is_known(web, grant):
-    assert review.root_grant(shop(web=web), "web") == grant
-
-
 def test_the_module_has_its_unit_checks_and_path_and_is_written_as_it_was_read():
     stack = shop("db")
     mirror = {"nodes": ["node1", "node2"], "mirror_port": 7801}
@@ -176,6 +160,20 @@ def test_a_deployment_keeps_an_administrators_rules_and_affinity():
         ("53-udp", "client-ip"),
         ("81-tcp", "client-ip-port"),
     ]
+
+
+def test_a_range_is_one_rule_and_is_split_when_a_port_goes():
+    def ports(text):
+        return [(rule.ports, rule.protocol) for rule in parse_module(text, Path("shop/module.toml")).rules]
+
+    added = {(port, "udp") for port in range(20000, 21001)} | {(80, "tcp"), (81, "tcp")}
+    text = translation.with_rules('[[vip]]\naddress = "192.0.2.100"\n', (), added)
+    web = [(range(80, 81), "tcp"), (range(81, 82), "tcp")]
+    assert ports(text) == [*web, (range(20000, 21001), "udp")]
+    assert translation.with_rules(text, (), added) == text
+
+    text = translation.with_rules(text, {(20500, "udp")}, ())
+    assert ports(text) == [*web, (range(20000, 20500), "udp"), (range(20501, 21001), "udp")]
 
 
 def test_names_of_two_stacks_do_not_nest_and_fit_the_kernel():

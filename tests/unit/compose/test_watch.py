@@ -84,6 +84,29 @@ def test_a_worker_may_fail_while_its_database_recovers():
     assert state.failure == ""
 
 
+def test_a_database_has_all_the_time_that_its_recovery_takes():
+    watch, recovering = StackWatch(shop()), replace(DB, health="unhealthy")
+    states = [watch.poll(now_s, [replace(WEB, health="unhealthy"), WORKER, recovering])[0] for now_s in (50, 50_000)]
+    assert {(state.failure, state.is_recovering, state.is_settled) for state in states} == {("", True, False)}
+    assert all(state.excused for state in states)
+
+    assert watch.poll(50_001, [WEB, WORKER, DB])[0].is_settled
+    assert watch.poll(50_002, [WEB, WORKER, recovering])[0].failure == "db is unhealthy"
+
+
+def test_a_database_without_a_health_check_is_not_killed_for_a_worker_that_waits_for_it():
+    watch, unchecked = StackWatch(shop()), replace(DB, health="")
+    state, _ = crash_again_and_again(watch, 120, db=unchecked)
+    assert (state.failure, state.excused) == ("", "worker keeps ending with status 3")
+    assert crash_again_and_again(watch, 1000, db=unchecked)[0].failure
+
+
+def test_a_job_that_had_ended_in_the_users_stack_may_fail():
+    watch = StackWatch(replace(shop(worker={"restart": "no"}), jobs=["worker"]))
+    state = [watch.poll(now_s, [WEB, ended(WORKER, 1), DB])[0] for now_s in (0, 2)][-1]
+    assert (state.failure, state.is_settled) == ("", True)
+
+
 def test_a_removed_container_is_a_failure_unless_its_scale_is_zero():
     assert StackWatch(shop()).poll(0, [WEB, DB])[0].failure == "the container of worker is gone"
     assert StackWatch(shop(worker={"scale": 0})).poll(0, [WEB, DB])[0].failure == ""
