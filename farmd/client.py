@@ -680,9 +680,7 @@ class Client:
 
     def container_needs(self, needs: ContainerNeeds) -> Answer[LackingData]:
         """Return which of `needs` the node does not meet."""
-        from farmd.base.net.codec import to_json
-
-        return self._call("POST", "/v1/container-needs", "ContainerNeeds", to_json(needs), extra_s=_ENGINE_S)
+        return self._call("POST", "/v1/container-needs", "ContainerNeeds", needs.as_body(), extra_s=_ENGINE_S)
 
     def guest_needs(self, needs: GuestNeeds) -> Answer[GuestObstaclesData]:
         """Return why the node could not run the libvirt guest that has these `needs`."""

@@ -4,10 +4,8 @@
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass, field
-from typing import Annotated, TypedDict
-
-from farmd.base.net.codec import SPARSE
+from dataclasses import asdict, dataclass, field
+from typing import TypedDict
 
 IMAGES_FILE = "farm-images.json"
 """The only file of an upload for a stack: an object with an image's name for each service that is to change."""
@@ -26,8 +24,12 @@ class ContainerNeeds:
     images: list[str] = field(default_factory=list)
     paths: list[str] = field(default_factory=list)
     compose: bool = False
-    shares: Annotated[list[str], SPARSE] = field(default_factory=list)
+    shares: list[str] = field(default_factory=list)
     """Those of the paths that must be on a file server."""
+
+    def as_body(self) -> dict[str, object]:
+        """Return them for a request. Release 7227c079 refuses `shares`, also an empty list."""
+        return {key: value for key, value in asdict(self).items() if value or key != "shares"}
 
 
 class LackingData(TypedDict):

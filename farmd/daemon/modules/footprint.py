@@ -20,7 +20,6 @@ from pathlib import Path, PurePath
 from typing import NotRequired, TypedDict, cast
 
 from farmd.base.errors import FarmError
-from farmd.base.net.codec import to_json
 from farmd.base.phrases import some_of
 from farmd.base.programs import cut_off
 from farmd.client import module_path
@@ -224,7 +223,7 @@ class FootprintMonitor(Controller):
         """Return a finding of `kind` if the standby's `engine` lacks one of `images`, which has each one's title."""
         if not self._has_standby():
             return []
-        body = to_json(ContainerNeeds(engine, list(images)))
+        body = ContainerNeeds(engine, list(images)).as_body()
         with suppress(FarmError):
             answer = await self._nodes.call(self._peer, "POST", "/v1/container-needs", body, within_s=_ASK_S)
             if lacking := [images[image] for image in answer.data["images"]]:

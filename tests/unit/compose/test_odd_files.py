@@ -221,7 +221,7 @@ def bound(source):
 
 
 DIFFERENT = {
-    "another user's home": ("volumes: ['~/files:/files']", {"mounts": bound("/home/ada/files")}, "/home/ada/files"),
+    "another user's home": ("volumes: ['~/files:/files']", {"mounts": bound("/users/ada/files")}, "/users/ada/files"),
     "a mount that the file has lost": ("init: true", {"mounts": bound("/opt/files")}, "/opt/files"),
     "a new mount": ("volumes: ['./files:/files']", {}, "/files"),
     "a shell's variable": ("environment: {KEY: '${KEY:-}'}", {"variables": ["KEY=secret"]}, "KEY"),
