@@ -19,7 +19,7 @@ from farmd.base.terminal import printable
 from farmd.compose import binds, reading, review, running, unkept
 from farmd.compose.binds import BindKind
 from farmd.compose.engine import ContainerEngine, service_of
-from farmd.compose.images import stack_image
+from farmd.compose.images import released_image, stack_image, with_earlier_ids
 from farmd.compose.node_files import load_stack
 from farmd.compose.reading import PlainProject
 from farmd.compose.stack import Stack, StackImage
@@ -172,11 +172,14 @@ def _refuse(stack: Stack, obstacles: Sequence[str], *, exists: bool, module: str
         raise kind.error(folder=stack.folder, obstacles=lines, stack=module)
 
 
-def with_images(project: PlainProject, stack: Stack, earlier: Stack | None, *, is_first: bool) -> Steps[Stack]:
+def with_images(
+    project: PlainProject, stack: Stack, earlier: Stack | None, *, is_first: bool, module: str = ""
+) -> Steps[Stack]:
     """Return `stack` with the ID of each image. Raises FarmError.
 
     An ID that `stack` has stays. A release that `is_first` builds only what this node lacks, and any other builds anew.
-    An image that this node lacks by name is that of the `earlier` release, or is pulled.
+    An image that this node lacks by name is that of the `earlier` release of `module`,
+    or is pulled.
     """
     images = {}
     for service, settings in stack.services.items():
@@ -184,13 +187,14 @@ def with_images(project: PlainProject, stack: Stack, earlier: Stack | None, *, i
         before = earlier.images.get(service) if earlier else None
         try:
             is_here = project.engine.find("images", name) is not None
+            kept = released_image(project.engine, module, earlier, service) if before and before.name == name else None
             if stack.images[service].id:
                 wanted = stack.images[service].id
             elif "build" in settings and not (is_first and is_here):
                 yield Progress("build", f"building the image of {service}")
                 yield from slow_call(partial(project.compose, "build", service), f"the image of {service}")
-            elif not is_here and before and before.name == name and project.engine.find("images", before.id):
-                wanted = before.id
+            elif kept and not is_here:
+                wanted = kept["Id"]
             elif not is_here or settings.get("pull_policy") == "always":
                 yield Progress("pull", f"pulling {printable(name)}")
                 yield from slow_call(partial(project.compose, "pull", service), f"the image of {service}")
@@ -201,7 +205,8 @@ def with_images(project: PlainProject, stack: Stack, earlier: Stack | None, *, i
             raise findings.STACK_IMAGE_UNAVAILABLE.error(service=service, cause=cause) from error
         images[service] = stack_image(name, image)
     with reading_folder(project.folder):
-        return replace(stack, images=images, files_digest=reading.files_digest(stack))
+        stack = with_earlier_ids(project.engine, module, replace(stack, images=images), earlier)
+        return replace(stack, files_digest=reading.files_digest(stack))
 
 
 def require_nodes(cluster: Clients, engine: str, stack: Stack, only: Collection[str]) -> None:

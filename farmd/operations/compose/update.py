@@ -69,7 +69,7 @@ def _changed_stacks(cluster: Clients, folder: Path, module: str) -> Steps[dict[s
         _refuse_lost_variables(name, folder)
         _refuse_lost_shares(stack, earlier)
         release.require_nodes(cluster, project.engine.name, stack, values[name].get("nodes", ()))
-        stack = yield from release.with_images(project, stack, earlier, is_first=False)
+        stack = yield from release.with_images(project, stack, earlier, is_first=False, module=name)
         release.refuse_spread_data(stack, name, texts[name], earlier)  # Now with the volumes of the images.
         stack = replace(stack, home=earlier.home, jobs=earlier.jobs) if earlier else stack
         with release.reading_folder(folder):
