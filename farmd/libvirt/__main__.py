@@ -4,6 +4,7 @@
 python -m farmd.libvirt run NAME        the unit's main process
 python -m farmd.libvirt clean NAME      after it: destroys the guest
 python -m farmd.libvirt examine NEEDS   prints the `GuestObstaclesData` for the `GuestNeeds`; both in JSON
+python -m farmd.libvirt locate SCOPE    prints the `Escapes` of the guest in the `GuestScope`; both in JSON
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ import sys
 import time
 
 from farmd.base.errors import FarmError, reason_and_file
-from farmd.base.net.codec import from_json
+from farmd.base.net.codec import from_json, to_json
 from farmd.libvirt import node_files, virsh
 from farmd.model.libvirt_needs import GuestNeeds, GuestObstaclesData
 
@@ -46,8 +47,15 @@ def examine(needs: str) -> None:
     json.dump(GuestObstaclesData(obstacles=node_obstacles(from_json(GuestNeeds, json.loads(needs)))), sys.stdout)
 
 
+def locate(scope: str) -> None:
+    """Print what the guest in `scope` writes outside its mirror."""
+    from farmd.libvirt.places import GuestScope, escapes
+
+    json.dump(to_json(escapes(from_json(GuestScope, json.loads(scope)))), sys.stdout)
+
+
 if __name__ == "__main__":
     try:
-        {"run": run, "clean": clean, "examine": examine}[sys.argv[1]](sys.argv[2])
+        {"run": run, "clean": clean, "examine": examine, "locate": locate}[sys.argv[1]](sys.argv[2])
     except (OSError, FarmError) as error:
         sys.exit(f"error: {reason_and_file(error)}")

@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from farmd.base import programs
 from farmd.base.files.durable import sync_tree
@@ -41,9 +42,14 @@ class GuestFile:
         return os.stat(self.path).st_blocks * 512 if os.path.exists(self.path) else 0
 
     @property
+    def is_brought(self) -> bool:
+        """Whether the file exists, and lies outside the guest's folder."""
+        return os.path.exists(self.path) and os.path.realpath(self.path) != self.new_path
+
+    @property
     def is_copied(self) -> bool:
         """Whether the guest's folder gets a copy, and the original stays."""
-        if self.path == self.new_path or not os.path.exists(self.path):
+        if not self.is_brought:
             return False
         existing = next(folder for folder in Path(self.new_path).parents if folder.exists())
         return self.is_backing or os.stat(self.path).st_dev != existing.stat().st_dev
@@ -57,9 +63,12 @@ def plan_files(guest: DomainXml, folder: Path) -> list[GuestFile]:
         """Plan the file `path` under a name that is free, unless it is planned already."""
         path = os.path.realpath(path) if is_backing else path
         if path not in files:
-            new_path = Path(path) if Path(path).is_relative_to(folder) else folder / Path(path).name
+            real = Path(os.path.realpath(path))  # The mirror would get only a link, and not the file behind it.
+            new_path = real if real.is_relative_to(folder) else folder / Path(path).name
             taken = {file.new_path for file in files.values()}
-            while str(new_path) != path and (new_path.exists() or str(new_path) in taken or new_path.name in OWN_FILES):
+            while new_path != real and (
+                os.path.lexists(new_path) or str(new_path) in taken or new_path.name in OWN_FILES
+            ):
                 new_path = new_path.with_name(f"new-{new_path.name}")
             files[path] = GuestFile(path, str(new_path), file_format, is_backing, backing)
         return files[path]
@@ -87,7 +96,7 @@ def sharing_obstacles(guest: DomainXml) -> Iterator[GuestObstacle]:
 
 def bring_in(domain: Domain, files: list[GuestFile]) -> None:
     """Put `files` in their new places, and define `domain`, which must be off, with those."""
-    moving = [file for file in files if file.path != file.new_path and os.path.exists(file.path)]
+    moving = [file for file in files if file.is_brought]
     linked = [file for file in moving if not file.is_copied]
     try:
         for file in moving:
@@ -109,13 +118,26 @@ def bring_in(domain: Domain, files: list[GuestFile]) -> None:
     virsh.virsh("define", "/dev/stdin", text=guest.with_paths({file.path: file.new_path for file in files}))
     for file in linked:  # A write by the old name would pass the mirror by.
         os.unlink(os.path.realpath(file.path))
+    for file in moving:
+        if os.path.islink(file.path) and Path(file.path).parent == Path(file.new_path).parent:
+            os.unlink(file.path)
+
+
+def image_facts(path: str, *options: str) -> Any:
+    """Return what `qemu-img info` with `options` says of the image `path`."""
+    argv = ["qemu-img", "info", "--force-share", "--output=json", *options, "--", path]
+    return json.loads(programs.run(argv, _INFO_S).checked())
+
+
+def has_data_file(image: Mapping[str, Any]) -> bool:
+    """Return whether the image with these `image_facts` keeps its data in a second file."""
+    return "data-file" in image.get("format-specific", {}).get("data", {})
 
 
 def _chain(path: str, file_format: str) -> list[tuple[str, str]]:
     """Return the path and format of the disk `path`, and then those of its backing files. The guest may run."""
-    argv = ["qemu-img", "info", "--force-share", "--backing-chain", "--output=json", "-f", file_format, "--", path]
-    images = json.loads(programs.run(argv, _INFO_S).checked())
+    images = image_facts(path, "--backing-chain", "-f", file_format)
     for image in images:
-        if "data-file" in image.get("format-specific", {}).get("data", {}):
+        if has_data_file(image):
             raise OSError(f"{image['filename']} keeps its data in another file. Join them with `qemu-img convert`")
     return [(image["filename"], image["format"]) for image in images]

@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds what would stop a guest's failover: in its definition, and on the node that would take it over."""
+"""Finds what would stop a guest's failover: in its definition, and on the node that would take it over.
+
+Whether that node can start the guest is for the `drill` to show. This asks only what a drill leaves out: the networks,
+the memory for all guests at once, and the processor and media that the guest's saved memory needs.
+"""
 
 from __future__ import annotations
 
@@ -19,12 +23,6 @@ from farmd.model.libvirt_needs import GuestNeeds, GuestObstacle
 
 _HOST_BYTES = 512 << 20
 """The memory that a node needs beside its guests."""
-_OBJECTS = (
-    ("secret", ".//encryption/secret", "uuid", "secret-dumpxml"),
-    ("secret", "devices/tpm/backend/encryption", "secret", "secret-dumpxml"),
-    ("network filter", "devices/interface/filterref", "filter", "nwfilter-dumpxml"),
-)
-"""What a definition may refer to: its word, its XPath and attribute, and the virsh command that knows it."""
 
 
 def definitions_of(domain: Domain) -> list[str]:
@@ -37,7 +35,8 @@ def needs_of(definitions: Sequence[str], directories: Sequence[str], neighbours:
     guest = DomainXml(definitions[0])
     processor = guest.processor()
     if guest.has_hosts_processor:
-        model = ElementTree.fromstring(virsh.virsh(*_capabilities_command(guest))).find("cpu/mode[@name='host-model']")
+        capabilities = ElementTree.fromstring(virsh.virsh("domcapabilities", *_machine_options(guest)))
+        model = capabilities.find("cpu/mode[@name='host-model']")
         if model is not None and model.find("model") is not None:
             model.tag, model.attrib = "cpu", {"mode": "custom", "match": "exact"}
             processor = ElementTree.tostring(model, "unicode")
@@ -53,6 +52,16 @@ def own_obstacles(definitions: Sequence[str], directories: Sequence[str] = ()) -
     return _distinct(obstacles)
 
 
+def own_doubts(definitions: Sequence[str]) -> list[GuestObstacle]:
+    """Return what else the guest with the `definitions` has that farmd does not handle."""
+    return _distinct(doubt for guest in map(DomainXml, definitions) for doubt in guest.doubts())
+
+
+def lost_at_boot(definitions: Sequence[str]) -> list[GuestObstacle]:
+    """Return what the guest with the `definitions` has as it runs, and would lack after a failover."""
+    return list(DomainXml(definitions[0]).lost_at_boot(DomainXml(definitions[-1])))
+
+
 def node_obstacles(needs: GuestNeeds) -> list[GuestObstacle]:
     """Return why this node could not run the guest that has these `needs`."""
     if not virsh.is_installed():
@@ -61,7 +70,7 @@ def node_obstacles(needs: GuestNeeds) -> list[GuestObstacle]:
     try:
         known = virsh.domain_names()
         obstacles = [obstacle for guest in guests for obstacle in _lacks(guest, needs.own_paths)]
-        obstacles += _machine_obstacles(guests, needs.processor)
+        obstacles += _processor_obstacles(guests[0], needs.processor)
         obstacles += _memory_obstacles(guests, set(known).intersection(needs.neighbours))
     except OSError as error:
         return [GuestObstacle(cause=f"its libvirt does not answer: {reason(error)}", step="See libvirt's journal")]
@@ -83,7 +92,7 @@ def room_obstacles(folder: str, needed_bytes: int) -> list[GuestObstacle]:
 
 
 def _lacks(guest: DomainXml, own_paths: Sequence[str]) -> Iterator[GuestObstacle]:
-    """Yield the files, bridges and libvirt's objects that `guest` uses, and that this node lacks."""
+    """Yield the files, networks and network filters that `guest` uses, and that this node lacks."""
     for path in guest.read_paths():
         if not (os.path.exists(path) or any(map(PurePath(path).is_relative_to, own_paths))):
             yield GuestObstacle(cause=f"it lacks {path}", step="Install or copy that file there, or eject the medium")
@@ -95,23 +104,20 @@ def _lacks(guest: DomainXml, own_paths: Sequence[str]) -> Iterator[GuestObstacle
                 yield GuestObstacle(cause=f"libvirt's network {network} is not active there", step=step)
         elif (bridge := source.get("bridge")) and bridge not in interfaces:
             yield GuestObstacle(cause=f"it lacks the bridge {bridge}", step="Make that bridge there, on the same LAN")
-    for word, place, attribute, command in _OBJECTS:
-        for name in guest.values(place, attribute):
-            if virsh.attempt(command, "--", name).status:
-                yield GuestObstacle(cause=f"it lacks the {word} {name}", step="Define it there with virsh")
+    for name in guest.values("devices/interface/filterref", "filter"):
+        if virsh.attempt("nwfilter-dumpxml", "--", name).status:
+            yield GuestObstacle(cause=f"it lacks the network filter {name}", step="Define it there with virsh")
 
 
-def _machine_obstacles(guests: Sequence[DomainXml], processor: str) -> Iterator[GuestObstacle]:
-    """Yield an obstacle if this node's QEMU lacks the machine type of one of `guests`, or the `processor`."""
-    for guest in guests:
-        if (end := virsh.attempt(*_capabilities_command(guest))).status:
-            step = "Install the same QEMU on both nodes, and turn virtualization on in the firmware"
-            yield GuestObstacle(cause=f"its QEMU cannot make the guest's machine: {virsh.cause_of(end)}", step=step)
-            return
-    options = _capabilities_command(guests[0])[1:]
-    if processor and virsh.attempt("hypervisor-cpu-compare", "/dev/stdin", "--error", *options, text=processor).status:
-        step = "Give the guest a <cpu> that both nodes have: `virsh hypervisor-cpu-baseline` finds it"
-        yield GuestObstacle(cause="its processor lacks features that the guest has", step=step)
+def _processor_obstacles(guest: DomainXml, processor: str) -> Iterator[GuestObstacle]:
+    """Yield an obstacle unless this node can give `guest` the `processor`."""
+    words = ["hypervisor-cpu-compare", "/dev/stdin", "--error", *_machine_options(guest)]
+    if processor and (end := virsh.attempt(*words, text=processor)).status:
+        step = (
+            "Install the same QEMU on both nodes, and turn virtualization on in the firmware. For unequal processors, "
+            "give the guest a <cpu> from `virsh hypervisor-cpu-baseline`"
+        )
+        yield GuestObstacle(cause=f"it cannot give the guest its processor: {virsh.cause_of(end)}", step=step)
 
 
 def _memory_obstacles(guests: Sequence[DomainXml], neighbours: Iterable[str]) -> Iterator[GuestObstacle]:
@@ -125,9 +131,9 @@ def _memory_obstacles(guests: Sequence[DomainXml], neighbours: Iterable[str]) ->
         yield GuestObstacle(cause=cause, step="Give the guests less memory, or the node more")
 
 
-def _capabilities_command(guest: DomainXml) -> list[str]:
-    """Return the virsh command that describes what this node can do for a guest of the kind of `guest`."""
-    words = ["domcapabilities", f"--virttype={guest.root.get('type')}"]
+def _machine_options(guest: DomainXml) -> list[str]:
+    """Return virsh's options for the kind of machine that `guest` is."""
+    words = [f"--virttype={guest.root.get('type')}"]
     for attribute in ("arch", "machine"):
         words += [f"--{attribute}={value}" for value in guest.values("os/type", attribute)]
     return words

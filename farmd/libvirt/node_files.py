@@ -37,6 +37,8 @@ class GuestState:
     """How far its start or its stop is."""
     devices: str = ""
     """A checksum of its definitions. At a change, farmd examines them again."""
+    standing: str = ""
+    """A `GuestStanding`; "" while it starts, and from a unit of release 7227c079."""
 
 
 def settings_file(name: str) -> Path:

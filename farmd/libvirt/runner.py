@@ -22,12 +22,13 @@ from farmd.base.files.durable import replace_file
 from farmd.base.service_manager import notify_systemd
 from farmd.config import libvirt_guests
 from farmd.filter.taps import TapFence
-from farmd.libvirt import node_files
+from farmd.libvirt import node_files, virsh
 from farmd.libvirt.definition import GuestDefinition
 from farmd.libvirt.domain_xml import DomainXml
 from farmd.libvirt.memory import SavedMemory
 from farmd.libvirt.node_files import GuestSettings, GuestState
 from farmd.libvirt.virsh import VIRSH, Domain, GuestPower
+from farmd.model.libvirt_needs import GuestStanding
 
 _FENCED_S, _OPEN_S = 0.02, 0.25
 _LOOK_S = 10.0
@@ -38,6 +39,11 @@ _BUTTON_S = 5.0
 _ANNOUNCE = {"execute": "announce-self", "arguments": {"initial": 50, "max": 550, "rounds": 5, "step": 100}}
 """QEMU sends frames from each of the guest's MAC addresses, as after a migration. These are its default times."""
 _FENCED = "it is kept off the network, because this node has no lease or does not own its module"
+_AT_REST = {
+    GuestPower.SHUT_DOWN: GuestStanding.SHUT_DOWN,
+    GuestPower.PAUSED: GuestStanding.PAUSED,
+    GuestPower.STALLED: GuestStanding.STALLED,
+}
 
 
 class GuestRunner:
@@ -53,6 +59,7 @@ class GuestRunner:
         self._fence = TapFence(Path(settings.pin_dir))
         self._state = GuestState()
         self._power = GuestPower.GONE
+        self._origin = GuestStanding.BOOTED
         self._taps: list[str] = []
         self._announced: list[str] = []
         """The taps that the switches have heard from since the fence has opened."""
@@ -90,6 +97,7 @@ class GuestRunner:
             self._power = GuestPower.SHUT_DOWN
             self._tend_fence()
             return
+        virsh.end_drills()
         seal = self._memory.fitting_seal()
         if seal is not None:
             self._report("its memory is being restored")
@@ -105,10 +113,12 @@ class GuestRunner:
             self._domain.run("start", "--paused", "--force-boot", timeout_s=None)
         self._taps = DomainXml(self._domain.running_definition()).taps()
         self._fence.cover(self._taps, self._settings.group)
-        if seal is None or not seal.was_paused:
+        stays_paused = seal is not None and seal.was_paused
+        if not stays_paused:
             self._domain.run("resume")
         _log("it boots" if seal is None else f"it goes on where it was on {seal.node}")
-        self._power = GuestPower.RUNS
+        self._power = GuestPower.PAUSED if stays_paused else GuestPower.RUNS
+        self._origin = GuestStanding.BOOTED if seal is None else GuestStanding.RESUMED
         self._report("")
         self._tend_fence()
 
@@ -145,13 +155,15 @@ class GuestRunner:
             self._fence.cover(self._taps, self._settings.group)
             is_open = self._fence.is_open()
         except (FarmError, OSError) as error:  # The filter is being replaced. The old fence closes with its lease.
-            self._write_state(replace(self._state, rest=f"its fence cannot be renewed: {reason(error)}"))
+            rest = f"its fence cannot be renewed: {reason(error)}"
+            self._write_state(replace(self._state, rest=rest, standing=GuestStanding.FENCED))
             return True
         if is_open and self._taps and self._announced != self._taps:
             with suppress(OSError):
                 self._domain.run("qemu-monitor-command", json.dumps(_ANNOUNCE))
         self._announced = self._taps if is_open else []
-        self._write_state(replace(self._state, rest=self._rest() or ("" if is_open else _FENCED)))
+        standing = _AT_REST.get(self._power, self._origin if is_open else GuestStanding.FENCED)
+        self._write_state(replace(self._state, rest=self._rest() or ("" if is_open else _FENCED), standing=standing))
         return is_open
 
     def _rest(self) -> str:

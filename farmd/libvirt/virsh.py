@@ -11,6 +11,8 @@ from enum import Enum, auto
 from farmd.base import programs
 
 VIRSH = ("virsh", "--quiet", "--connect", "qemu:///system")
+DRILL_PREFIX = "farmd-drill-"
+"""Begins the name under which a standby drill runs a clone of a guest."""
 _ASK_S = 30.0
 _PAUSED, _SHUT_OFF, _CRASHED, _ASLEEP = 3, 5, 6, 7
 """Values of libvirt's virDomainState. Its reasons follow."""
@@ -74,7 +76,18 @@ def cause_of(end: programs.CommandEnd) -> str:
 
 
 def domain_names(*, only_running: bool = False) -> list[str]:
-    """Return the names of this node's guests."""
+    """Return the names of this node's guests, without the clones of drills."""
+    return [name for name in _listed(only_running=only_running) if not name.startswith(DRILL_PREFIX)]
+
+
+def end_drills() -> None:
+    """End the clones of all drills, whose memory, huge pages or ports a real guest may need."""
+    for name in _listed(only_running=True):
+        if name.startswith(DRILL_PREFIX):
+            attempt("destroy", "--domain", name)  # It may have ended meanwhile.
+
+
+def _listed(*, only_running: bool) -> list[str]:
     return list(filter(None, virsh("list", "--name", *([] if only_running else ["--all"])).splitlines()))
 
 
@@ -113,5 +126,5 @@ class Domain:
 
     def destroy(self) -> None:
         """End the guest at once, if it runs."""
-        if self.name in domain_names(only_running=True):
+        if self.name in _listed(only_running=True):
             self.run("destroy", timeout_s=2 * _ASK_S)

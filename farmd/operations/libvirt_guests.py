@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
@@ -24,9 +25,9 @@ from farmd.config.module.values import guests_on
 from farmd.config.toml_text import inline
 from farmd.findings.catalogue import libvirt_guests as findings
 from farmd.findings.catalogue.operations import MODULE_EXISTS
-from farmd.libvirt import disks, needs, virsh
+from farmd.libvirt import disks, needs, places, virsh
 from farmd.libvirt.definition import GuestDefinition, load_record
-from farmd.libvirt.domain_xml import DomainXml
+from farmd.libvirt.domain_xml import DomainXml, GuestPlace
 from farmd.libvirt.memory import SavedMemory
 from farmd.libvirt.virsh import Domain
 from farmd.model.libvirt_needs import GuestObstacle
@@ -36,6 +37,7 @@ from farmd.operations.apps.modules import change_modules
 from farmd.operations.apps.plan import module_texts
 from farmd.operations.change import patient_client
 from farmd.operations.clients import Clients
+from farmd.operations.first_drill import prove_standby
 from farmd.operations.module_add import NewModule, plan_mirror
 from farmd.operations.module_change import module_done, refuse_other_edits, require_started, wait_for_module
 from farmd.operations.module_condition import condition, start_failure
@@ -63,12 +65,16 @@ def add_guest(cluster: Clients, config: Path, domain: Domain, new: NewModule, op
             raise findings.NO_SUCH_GUEST.error(domain=printable(domain.name))
         definitions = needs.definitions_of(domain)
         guest = DomainXml(definitions[-1])
-        _refuse(domain, [*needs.own_obstacles(definitions), *_state_obstacles(domain, definitions)])
+        obstacles = [*needs.own_obstacles(definitions), *needs.own_doubts(definitions)]
+        _refuse(domain, [*obstacles, *needs.lost_at_boot(definitions), *_state_obstacles(domain, guest)])
         folder = _folder_for(name, guest, new.wanted.directories)
         directories = [str(folder), *filter(None, [guest.tpm_folder])]
         files = disks.plan_files(guest, folder)
         copied_bytes = sum(file.used_bytes for file in files if file.is_copied)
+        outputs = places.outputs(domain, definitions, [file.path for file in files])
+        scope = places.GuestScope(domain.name, directories, _disposable(new, outputs))
         obstacles = [
+            *(_undeclared(place, folder) for place in outputs if scope.loses(place.path)),
             *disks.sharing_obstacles(guest),
             *needs.room_obstacles(str(folder), copied_bytes + guest.memory_bytes),
         ]
@@ -83,6 +89,7 @@ def add_guest(cluster: Clients, config: Path, domain: Domain, new: NewModule, op
         snapshots = len(list(filter(None, domain.run("snapshot-list", "--name").splitlines())))
     me = cluster.client().modules().node
     keys = {"mode": "mirror", **mirror, "default_primary": me, "directories": directories, "ack": "barrier"}
+    keys |= {"local": scope.local} if scope.local else {}
     text = "".join(f"{key} = {inline(value)}\n" for key, value in keys.items())
     text = with_data_settings(f"{text}\n[libvirt]\ndomain = {inline(domain.name)}\n", name, new.ack, new.backup)
     patient_client(cluster).compare_configuration(module_tomls={name: text}, ask_all=True)
@@ -95,10 +102,12 @@ def add_guest(cluster: Clients, config: Path, domain: Domain, new: NewModule, op
         PlanStep("add-module", f"All nodes get the module {name}, which restores the guest"),
     )
     plan = ChangePlan(f"Add module {name}", steps, (GUESSED, *set_aside(standby, loses)))
-    yield from propose(cluster, plan, text, list(map(printable, _notes(domain, files, folder))))
+    notes = [*_place_notes([*guest.places(), *outputs], scope), *_notes(domain, files, folder)]
+    yield from propose(cluster, plan, text, list(map(printable, dict.fromkeys(notes))))
     with uninterrupted():
         yield from _hand_over(cluster, name, text, domain, files, directories)
     yield Progress("in-force", f"module {name} is added: see `farmctl status {name}`", kind="result")
+    yield from prove_standby(cluster, name, operator)
     data = cluster.client().module(name).data
     yield module_done(condition(data), data)
 
@@ -209,8 +218,7 @@ def _module_name(new: NewModule, domain: Domain) -> str:
     unfit = {"--vip": wanted.vip, "--port": wanted.ports, "--service": wanted.service, "--image": wanted.image}
     unfit |= {"--to": wanted.to, "--host": wanted.hosts, "--access-log": new.access_logs, "--uploads": new.uploads}
     unfit |= {"--set": tuple(new.macros), "--affinity": new.affinity or ""}
-    unfit |= {"--disposable": new.disposable, "--replicated": new.replicated}
-    unfit["--allow-from"] = wanted.allow_from
+    unfit |= {"--replicated": new.replicated, "--allow-from": wanted.allow_from}
     for option in filter(unfit.get, unfit):
         cause = "it is not for a libvirt guest, which has an address of its own"
         raise findings.GUEST_USAGE.error(subject=option, cause=cause, step="Leave it out")
@@ -235,17 +243,15 @@ def _folder_for(name: str, guest: DomainXml, given: Sequence[str]) -> Path:
     return folder
 
 
-def _state_obstacles(domain: Domain, definitions: Sequence[str]) -> Iterator[GuestObstacle]:
-    """Yield what the present state of `domain` has against taking it over. `definitions` are as in `GuestNeeds`."""
-    facts, guests = domain.facts(), list(map(DomainXml, definitions))
+def _state_obstacles(domain: Domain, guest: DomainXml) -> Iterator[GuestObstacle]:
+    """Yield what the present state of `domain`, whose definition is `guest`, has against taking it over."""
+    facts = domain.facts()
     if facts.get("Persistent") != "yes":
         yield GuestObstacle(cause="it is transient", step="Define it with `virsh define`")
     if facts.get("Managed save") == "yes":
         yield GuestObstacle(cause="libvirt keeps its saved memory", step="Start it")
-    if not guests[-1].written_disks():
+    if not guest.written_disks():
         yield GuestObstacle(cause="it has no disk to mirror", step="Give it one")
-    if len({frozenset(disk.path for disk in guest.written_disks()) for guest in guests}) > 1:
-        yield GuestObstacle(cause="it runs with other disks than its definition has", step="Shut it down first")
 
 
 def _refuse(domain: Domain, obstacles: Sequence[GuestObstacle]) -> None:
@@ -254,10 +260,31 @@ def _refuse(domain: Domain, obstacles: Sequence[GuestObstacle]) -> None:
         raise findings.GUEST_UNFIT.error(domain=printable(domain.name), obstacles="".join(lines))
 
 
+def _disposable(new: NewModule, outputs: Sequence[GuestPlace]) -> list[str]:
+    """Return the paths that `new` declares disposable. Raises BadRequest for one that has none of the `outputs`."""
+    for path in new.disposable:
+        if not any(places.GuestScope("", [], [path]).declares(place.path) for place in outputs):
+            cause = f"the guest writes no output to {printable(path)}, and its disks are always mirrored"
+            raise findings.GUEST_USAGE.error(subject="--disposable", cause=cause, step="Leave it out")
+    return list(new.disposable)
+
+
+def _undeclared(place: GuestPlace, folder: Path) -> GuestObstacle:
+    step = f"If that may be lost, add --disposable {shlex.quote(place.path)}. Else give it a path in {folder}"
+    return GuestObstacle(cause=f"it writes {place.path} ({place.what}), which would not be mirrored", step=step)
+
+
+def _place_notes(written: Sequence[GuestPlace], scope: places.GuestScope) -> Iterator[str]:
+    """Yield a line for each of the places `written`, with what becomes of it."""
+    for place in written:
+        fate = "mirrored" if place.is_state or scope.mirrors(place.path) else "disposable, stays on each node"
+        yield f"{place.path} ({place.what}): {fate}"
+
+
 def _notes(domain: Domain, files: Sequence[disks.GuestFile], folder: Path) -> Iterator[str]:
     """Yield what the operator should know before the `files` of `domain` go into `folder`."""
     copied = [file for file in files if file.is_copied]
-    if moved := [file.path for file in files if file.path != file.new_path and file not in copied]:
+    if moved := [file.path for file in files if file.is_brought and file not in copied]:
         yield f"farmd moves {listed(moved)} into {folder}"
     if copied:
         size = in_bytes(sum(file.used_bytes for file in copied))

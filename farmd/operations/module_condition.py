@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from farmd.base.phrases import state_word
 from farmd.base.terminal import printable
-from farmd.model.libvirt_needs import GUEST_CHECK
+from farmd.model.libvirt_needs import AT_REST, GUEST_CHECK
 
 if TYPE_CHECKING:
     from farmd.model.answers import ModuleData
@@ -38,6 +38,14 @@ def has_started(module: ModuleData) -> bool:
     """Return whether `module` serves on its node, or has its libvirt guest there, but off, paused or fenced."""
     rests = any((check["resource"], check["state"]) == (GUEST_CHECK, "down") for check in module["checks"])
     return module["serving"] or (rests and module["state"] in ("PRIM", "ALONE"))
+
+
+def has_arrived(before: ModuleData, after: ModuleData) -> bool:
+    """Return whether a module has ended its move: it serves, or its guest is off or paused, and will stay so."""
+    if after["serving"] or not has_started(after):
+        return after["serving"]
+    # Release 7227c079 does not say why a guest rests.
+    return after["guest"] in AT_REST if "guest" in after else not before["serving"]
 
 
 def jobs_module_of(data: ModuleData) -> str:

@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 from farmd.base.errors import FarmError
 from farmd.client import Client
+from farmd.findings.catalogue.libvirt_guests import GUEST_CHANGED_BY_MOVE
 from farmd.findings.catalogue.operations import (
     SWITCHOVER_CAME_BACK,
     SWITCHOVER_DID_NOT_START,
@@ -16,9 +17,10 @@ from farmd.findings.catalogue.operations import (
     SWITCHOVER_NOT_LEFT,
 )
 from farmd.model.answers import ModuleData
+from farmd.model.libvirt_needs import guest_change
 from farmd.operations import clock
 from farmd.operations.clients import Clients
-from farmd.operations.module_condition import condition, has_started, start_failure
+from farmd.operations.module_condition import condition, has_arrived, start_failure
 from farmd.operations.progress import Polls, ignoring_errors, wait_until
 
 _NOTICED_S = 5.0
@@ -37,17 +39,24 @@ def primary_of(cluster: Clients, module: str) -> str:
 
 
 def await_arrival(
-    here: Client, there: Client, module: str, wait_s: float, show: Callable[[str], None] = lambda _: None
+    here: Client,
+    there: Client,
+    module: str,
+    wait_s: float,
+    show: Callable[[str], None] = lambda _: None,
+    before: ModuleData | None = None,
 ) -> ModuleData:
     """Wait up to `wait_s` until a switchover has ended: the peer serves `module`, and the old primary is its standby.
 
     `here` is the old primary's API client, and `there` the peer's. Return the module's status on the old primary.
     The time counts from the end of the application's stop, which farmd limits. `show` gets a line now and then.
-    Raises FarmError on a timeout, or if the module fails to start on the peer or comes back.
+    `before` is the module's status from before the order, if that was asked for. Raises FarmError on a timeout, if the
+    module fails to start on the peer or comes back, or if its guest is not as it was.
     """
     first = here.module(module)
     local_status, me, peer = first.data, first.node, first.data["peer"]
-    failure = on_peer = ""
+    before = before or local_status
+    failure = on_peer = change = ""
     has_left = is_back = runs_there = is_over = False
     resyncing_s = -math.inf
     polls = Polls(wait_s)
@@ -64,7 +73,8 @@ def await_arrival(
             # The module may leave and come back while farmctl waits for the answer of a dead peer.
             is_over = is_back = serves and (has_left or (peer_status is None and state == "ALONE"))
             if peer_status is not None:
-                failure, runs_there = start_failure(peer_status), has_started(peer_status)
+                failure, runs_there = start_failure(peer_status), has_arrived(before, peer_status)
+                change = guest_change(before, peer_status)
                 if failure:
                     # The peer tries again and again only until this replica is in sync. Then it gives the module back.
                     if (state, readiness) == ("SECOND", "Transient"):
@@ -93,6 +103,8 @@ def await_arrival(
         raise SWITCHOVER_CAME_BACK.error(module=module, me=me, peer=peer, on_peer=on_peer)
     if not is_over and local_status["state"] in ("PRIM", "ALONE"):
         raise SWITCHOVER_NOT_LEFT.error(module=module, me=me, within_s=wait_s, here=condition(local_status))
+    if runs_there and change:
+        raise GUEST_CHANGED_BY_MOVE.error(module=module, peer=peer, change=change)
     if not is_over:
         raise (SWITCHOVER_NO_STANDBY_YET if runs_there else SWITCHOVER_NOT_HEALTHY).error(
             module=module, peer=peer, within_s=wait_s, on_peer=on_peer, here=condition(local_status)

@@ -90,7 +90,7 @@ def test_what_would_stop_a_failover_is_named_before_anything_changes(lab):
     processor = "<cpu mode='custom' check='full'><model>SandyBridge</model><feature policy='require' name='vmx'/></cpu>"
     edit(lab, "node1", "other", re.search(r"(?s)<cpu .*</cpu>", before)[0], processor)
     text = refused(lab, "node1", add)
-    for cause in ("lacks /srv/setup.iso", "lacks the bridge br7", "of memory, and needs", "processor lacks features"):
+    for cause in ("lacks /srv/setup.iso", "lacks the bridge br7", "of memory, and needs", "its processor"):
         assert cause in text, text
 
     sh(lab, "node1", "virsh define /srv/other.xml")

@@ -185,9 +185,9 @@ def swap(session: Session, module: str, wait: float) -> None:
     if peer_client is None:
         _send_module_command(session, module, "swap", "SECOND", wait)
         return
+    before = {module: local_module} | {name: client.module(name).data for name in local_module.get("moves_with", ())}
     answer = session.patient(_PROMOTION_S).client().order_module(module, "swap")
-    names = (module, *local_module.get("moves_with", ()))
-    moved = {name: await_arrival(client, peer_client, name, wait, print_note) for name in names}
+    moved = {name: await_arrival(client, peer_client, name, wait, print_note, data) for name, data in before.items()}
     where = f"On {session.node}" if session.node else "Here"
     lines = [f"{name} runs on {data['peer']} now. {where} {condition(data)}" for name, data in moved.items()]
     for name in local_module.get("single_followers", ()):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Applies a `[libvirt]` table to its module: the unit and the checks that it implies. Pure."""
+"""Applies a `[libvirt]` table to its module: the unit, the checks and the drills that it implies. Pure."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ def with_libvirt(module: ModuleConfig) -> ModuleConfig:
     if module.libvirt is None:
         return module
     services = (libvirt_guests.unit(module.name), *module.services)
-    return replace(module, services=services, checks=(*_implied_checks(module.name), *module.checks))
+    module = replace(module, services=services, checks=(*_implied_checks(module.name), *module.checks))
+    if module.pair is None or "trial" in module.stated_keys:
+        return module
+    return replace(module, pair=replace(module.pair, tries_standby=True))  # Only a drill shows that it starts there.
 
 
 def without_libvirt(module: ModuleConfig) -> ModuleConfig:

@@ -42,6 +42,7 @@ from farmd.findings.catalogue.modules import (
 from farmd.findings.catalogue.trials import STANDBY_NOT_TRIED, STANDBY_WOULD_NOT_SERVE
 from farmd.findings.finding import Finding
 from farmd.findings.trials import failure_of
+from farmd.libvirt.node_files import load_state
 from farmd.model.answers import ApplicationPart, CheckData, DecisionData, EventData, ModuleData, TrialData
 from farmd.model.libvirt_needs import GUEST_CHECK
 from farmd.model.runtime.resources import ResourceState
@@ -61,7 +62,7 @@ def data_of(supervisor: ModuleSupervisor, decided: list[DecisionData]) -> Module
     if supervisor.serving is False and checks.awaits_answer():  # None: a new farmd has adopted a running application.
         readiness = Readiness.TRANSIENT
     missing = supervisor.waits_for
-    return ModuleData(
+    data = ModuleData(
         name=config.name,
         mode=config.mode,
         state=state,
@@ -92,6 +93,9 @@ def data_of(supervisor: ModuleSupervisor, decided: list[DecisionData]) -> Module
         stopping=supervisor.is_stopping,
         takeover="manual" if config.pair and not config.pair.by_itself else "auto",
     )
+    if config.libvirt and (standing := load_state(config.name).standing):
+        data["guest"] = standing
+    return data
 
 
 def application_part(module: ModuleConfig, name: str, jobs_module: str) -> ApplicationPart:

@@ -13,6 +13,28 @@ GUEST_UNPROTECTED = error(
     runbook=_GUIDE,
     logged_as="module.unfit",
 )
+GUEST_RUNS_OTHERWISE = error(
+    "guest-runs-otherwise",
+    "after a failover the guest of {module} would lack a device: {cause}",
+    "{step}",
+    runbook=_GUIDE,
+    logged_as="module.unfit",
+)
+"""It stops no switchover, which takes the running guest along as it is."""
+GUEST_NOT_UNDERSTOOD = warning(
+    "guest-not-understood",
+    "farmd cannot tell whether the guest of {module} would fail over whole: {cause}",
+    "{step}. Until then, test it with `farmctl module drill {module}`",
+    runbook=_GUIDE,
+)
+GUEST_WRITES_OUTSIDE = warning(
+    "guest-writes-outside",
+    "the guest of {module} writes {path} ({what}), and its standby gets no copy",
+    "Give it a path in the guest's folder. If the standby can do without, add it to `local` with "
+    "`farmctl module edit {module}`",
+    runbook=_GUIDE,
+    logged_as="module.unfit",
+)
 STANDBY_CANNOT_RUN_GUEST = error(
     "standby-cannot-run-guest",
     "{node} could not run the guest of {module}: {cause}",
@@ -56,6 +78,14 @@ GUEST_ELSEWHERE = refusal(
     "module {module}",
     "it can be removed only on the node that runs its guest",
     "Nothing has changed. Run the command on {peer}, or switch it over to this node",
+)
+GUEST_CHANGED_BY_MOVE = refusal(
+    "guest-changed-by-move",
+    "module {module}",
+    "it is on {peer} now, but its guest {change}",
+    "See `farmctl --node {peer} status {module}`, and `farmctl logs {module}` on both nodes",
+    runbook=_GUIDE,
+    raises=FarmError,
 )
 GUEST_FAILED = refusal(
     "guest-failed", "{domain}", "{doing} has failed: {cause}", "{step}", runbook=_GUIDE, raises=FarmError

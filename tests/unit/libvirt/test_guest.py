@@ -51,8 +51,8 @@ def causes(devices, directories=()):
             "<disk type='block'><source dev='/dev/vg/win'/><target dev='vdb'/></disk>",
             "its disk vdb has the type block, and is no file",
         ),
-        ("<hostdev mode='subsystem' type='usb'/>", "it uses a device of the host"),
-        ("<tpm><backend type='passthrough'/></tpm>", "it uses the TPM of the host"),
+        ("<hostdev mode='subsystem' type='usb'/>", "it uses a device of the host (<hostdev>)"),
+        ("<tpm><backend type='passthrough'/></tpm>", "it uses the TPM of the host (<backend>)"),
         (
             "<interface type='direct'><mac address='m'/></interface>",
             "its network card m has the type direct, which farmd cannot fence",
