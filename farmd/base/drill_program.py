@@ -8,12 +8,13 @@ Containers and guests cannot start in the sandbox, so such a program runs as roo
     run       starts the application on the clones, and judges it. It is killed when the standby is needed
     clean     removes all that `run` has started or made. Also after a kill or a reboot, and perhaps twice
 
-Standard error is the drill's log. An OSError means that the drill could not be made, which is no failure.
+What it prints is the drill's log. An OSError means that the drill could not be made, which is no failure.
 """
 
 from __future__ import annotations
 
 import json
+import os
 import sys
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -62,6 +63,8 @@ class NodeVerdict:
     """The output of what has failed. farmd quotes the lines that say why."""
     hindrance: str = ""
     """Why no drill can be isolated, such as "web has the host's network". The other fields then mean nothing."""
+    trouble: str = ""
+    """The error that the verb has raised."""
 
 
 def serve(
@@ -69,6 +72,7 @@ def serve(
 ) -> None:
     """Be a drill program with these three verbs. `examine` returns the `hindrance`, or ""."""
     drill = from_json(NodeDrill, json.load(sys.stdin))
+    answer, sys.stdout = sys.stdout, sys.stderr
     verdict = NodeVerdict(good=True)
     try:
         match sys.argv[1]:
@@ -79,5 +83,7 @@ def serve(
             case _:
                 clean(drill)
     except (OSError, FarmError) as error:
-        sys.exit(reason_and_file(error))
-    json.dump(to_json(verdict), sys.stdout)
+        verdict = NodeVerdict(good=False, trouble=reason_and_file(error))
+    json.dump(to_json(verdict), answer)
+    answer.flush()
+    os._exit(0)  # A thread that still copies output would abort Python's orderly end.

@@ -15,6 +15,7 @@ from farmd.compose.engine import ContainerEngine, Described, service_of
 
 _HEADER_BYTES = 8
 _LONGEST_LINE = 16 << 10
+_LAST_LINES = 200
 
 
 class ContainerOutput:
@@ -53,6 +54,14 @@ class ContainerOutput:
                     sys.stdout.write(f"{service}: {printable(line)}\n")
                 sys.stdout.flush()
         self._copied_s[ident] = time.time()
+
+
+def last_lines(engine: ContainerEngine, container: Described) -> list[str]:
+    """Return the last lines that `container` has written. Raises OSError."""
+    query = {"stdout": 1, "stderr": 1, "tail": _LAST_LINES}
+    with engine.stream(f"/containers/{container['Id']}/logs", "GET", query) as log:
+        text = b"".join(_messages(log, has_terminal=container["Config"].get("Tty", False)))
+    return text.decode(errors="replace").strip().splitlines()
 
 
 def _messages(log: IO[bytes], *, has_terminal: bool) -> Iterator[bytes]:

@@ -51,7 +51,12 @@ class _OwedCleanUp:
 async def refuse_unless_isolated(job: SandboxJob, log: Path) -> None:
     """Raise DRILL_NOT_ISOLATED if the job's program sees that without a clone. Also raises FarmError and OSError."""
     assert job.program is not None
-    await _ask(job.program, "examine", NodeDrill(job.program.module, job.request.within_s), log)
+    drill = NodeDrill(job.program.module, job.request.within_s)
+    drill.scratch.mkdir(0o700, parents=True, exist_ok=True)
+    try:
+        await _ask(job.program, "examine", drill, log)
+    finally:
+        shutil.rmtree(drill.scratch)
 
 
 async def run(job: SandboxJob, places: list[Path], log: Path) -> TrialOutcome:
@@ -87,10 +92,10 @@ def clean_up(folder: Path) -> None:
     finally:
         for place in filter(os.path.isdir, owed.drill.clones.values()):
             unmount_all(Path(place))
-    if end.status:
-        raise OSError(f"what a drill has started cannot be removed: {private(end.failure[-300:])}")
+    if cause := end.failure[-300:] or from_json(NodeVerdict, json.loads(end.output)).trouble:
+        raise OSError(f"what it has started cannot be removed: {private(cause)}")
     shutil.rmtree(owed.drill.scratch)
-    (folder / _OWED).unlink()
+    (folder / _OWED).unlink(missing_ok=True)  # The module may have been removed.
 
 
 def _open_clone(job: SandboxJob, source: Path, place: Path) -> None:
@@ -121,6 +126,8 @@ async def _ask(program: DrillProgram, verb: str, drill: NodeDrill, log: Path) ->
     if process.returncode:
         raise STANDBY_TEST_ABORTED.error(cause=private(last_line_of(log)) or "it was killed")
     verdict = from_json(NodeVerdict, json.loads(answer))
+    if verdict.trouble:
+        raise STANDBY_TEST_ABORTED.error(cause=printable_line(verdict.trouble))
     if verdict.hindrance:
         raise DRILL_NOT_ISOLATED.error(module=program.module, hindrance=printable_line(verdict.hindrance))
     return verdict

@@ -84,7 +84,8 @@ SUBJECTS = {
     "farmd/mirror": f"{_DATABASES} mirror/* sim/mirror/* sim/joint/*",
     "farmd/_mirrorfs.pyi": "",
     "farmd/py.typed": "",
-    "farmd/sandbox": "mirror/trial servers/backups servers/standby_drill servers/wrong_settings servers/containers",
+    "farmd/sandbox": "mirror/trial servers/backups servers/standby_drill servers/wrong_settings servers/containers "
+    "servers/compose_drill",
     "farmd/sync": f"{_SHARED_PATHS} sim/joint/*",
     "farmd/registers": (
         "sim/registers sim/store_change sim/joint/* mirror/arbiter lab/votes servers/deciding "

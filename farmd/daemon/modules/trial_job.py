@@ -40,7 +40,7 @@ def bare_job(supervisor: ModuleSupervisor) -> SandboxJob:
 
 
 async def job_of(supervisor: ModuleSupervisor, reached: Callable[[str], str]) -> SandboxJob:
-    """Return the sandbox job of a module's standby drill: its own script, or its services and a query.
+    """Return the sandbox job of a module's standby drill: its own script, a drill program, or its services.
 
     `reached` maps a VIP to the local address at which the application is reached. Raises NO_STANDBY_TEST if the module
     cannot have a drill, and other FarmErrors or OSError.
@@ -50,6 +50,8 @@ async def job_of(supervisor: ModuleSupervisor, reached: Callable[[str], str]) ->
     request = bare_job(supervisor).request
     if scripts.has(WHOLE_SCRIPT):
         return SandboxJob(replace(request, script=(config.scripts / WHOLE_SCRIPT).read_text(errors="replace")))
+    if config.compose:
+        return SandboxJob(request, program=DrillProgram("farmd.compose.drill", config.name))
     if config.libvirt:
         return SandboxJob(request, program=DrillProgram("farmd.libvirt.drill", config.name))
     application = await _application(supervisor, reached)
