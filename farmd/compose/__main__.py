@@ -13,7 +13,7 @@ import sys
 from contextlib import suppress
 
 from farmd.base.errors import reason_and_file
-from farmd.compose import node_files
+from farmd.compose import drill, node_files
 from farmd.compose.engine import ContainerEngine
 from farmd.compose.images import prune_images
 from farmd.compose.runner import StackRunner, remove_containers
@@ -42,6 +42,7 @@ def forget(name: str) -> None:
         if engine.is_installed:
             with suppress(OSError):  # It may be the engine that the stack has not used.
                 remove_containers(engine, name)
+                drill.remove_containers(engine, name)  # They would keep the images.
                 prune_images(engine, name, ())
     stacks.settings_file(name).unlink(missing_ok=True)
     shutil.rmtree(stacks.release_folder(name))

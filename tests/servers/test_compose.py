@@ -95,8 +95,7 @@ def test_one_command_protects_it(lab):
 def test_logs_top_and_the_drills(lab):
     Farm(lab).wait("the log has the worker", lambda: "orders: 1" in ctl(lab, "node2", "logs shop"), seconds=60)
     assert "shop" in ctl(lab, "node3", "top --once")
-    status, text = farmctl(lab, "node1", "module drill shop --standby --yes")
-    assert (status != 0, "which a drill cannot start" in text) == (True, True), text
+    ctl(lab, "node1", "module drill shop --standby --yes")
     ctl(lab, "node1", "module drill shop --yes")
 
 

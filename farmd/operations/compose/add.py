@@ -35,6 +35,7 @@ from farmd.operations.change import patient_client
 from farmd.operations.clients import Clients
 from farmd.operations.compose import release
 from farmd.operations.compose.deploy import KIND_NAME, StackOrder
+from farmd.operations.first_drill import prove_standby
 from farmd.operations.module_add import NewModule, plan_mirror
 from farmd.operations.module_change import refuse_other_edits
 from farmd.operations.operator import Operator
@@ -106,6 +107,8 @@ def add_stack(
     yield from follower.start(cluster, KIND_NAME, order, lambda: archive.remove_unpacked(source))
     for module in changes:
         operator.offer_module_ports(config, module)
+    if wanted.other:
+        yield from prove_standby(cluster, name, operator)
 
 
 def _refuse_unfit_options(new: NewModule) -> None:
