@@ -46,6 +46,7 @@ from farmd.findings.catalogue.admin import (
 )
 from farmd.findings.catalogue.modules import STANDBY_TEST_FAILED
 from farmd.model.answers import DrillData, ModuleData, Operation, TimedSwapData, TrialData
+from farmd.model.libvirt_needs import GuestStanding
 from farmd.model.runtime.callers import AccessRole, Caller
 from farmd.model.runtime.events import ModuleEventType
 from farmd.modules.as_client import vip_check, why_unanswered
@@ -217,6 +218,9 @@ class Drills(Controller):
             await asyncio.sleep(_POLL_S)
         if swap["trouble"] or swap["running"]:
             raise DRILL_NO_ANSWER.error(node=node, trouble=swap["trouble"] or f"no answer came within {_ANSWER_S:g} s")
+        status: ModuleData = (await self._nodes.call(primary, "GET", module_path(module))).data
+        if status.get("guest") == GuestStanding.BOOTED:
+            raise DRILL_MODULE_FAILED.error(module=module, node=primary, trouble="has booted anew, without its memory")
         return swap
 
     async def _run_standby_drill(self, module: str, primary: str, node: str, by: Caller) -> None:

@@ -43,6 +43,7 @@ from farmd.findings.catalogue.footprint import (
     STANDBY_VERSION_DIFFERS,
     WRITES_NOT_MIRRORED,
 )
+from farmd.findings.catalogue.libvirt_guests import GUEST_RUNS_OTHERWISE
 from farmd.findings.catalogue.stacks import IMAGE_MISSING, OWN_IMAGE_MISSING
 from farmd.findings.finding import Finding, FindingKind, Severity
 from farmd.host import cgroups, containers, datafolders, dpkg, settings_files, systemd, writes
@@ -120,7 +121,7 @@ class FootprintMonitor(Controller):
             return await super().poll()
 
     async def errors(self, within_s: float = _ASK_S) -> list[Finding]:
-        """Check now whether the standby has all that the application depends on, and return the errors found.
+        """Check now whether the standby has all that the application depends on, and return what forbids a move.
 
         After `within_s` seconds the previous check counts instead: a disk that hangs is a reason to move.
         """
@@ -128,7 +129,8 @@ class FootprintMonitor(Controller):
             async with asyncio.timeout(within_s), self._polling:
                 self._due_s = 0.0
                 await super().poll()
-        return [finding for finding in self.findings if finding.kind.severity is Severity.ERROR]
+        errors = [finding for finding in self.findings if finding.kind.severity is Severity.ERROR]
+        return [finding for finding in errors if not GUEST_RUNS_OTHERWISE.matches(finding)]
 
     async def step(self) -> StepResult:
         """Return findings for what the running application depends on and the standby would lack.
