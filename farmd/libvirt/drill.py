@@ -8,6 +8,7 @@ nowhere, and libvirt destroys it when the virsh that has made it ends.
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import uuid
 from contextlib import suppress
@@ -110,7 +111,8 @@ def _boot(guest: DomainXml, drill: NodeDrill) -> NodeVerdict:
         raise OSError("its clone was ended, as when this node starts a real guest")
     if "error:" not in end.errors:
         return NodeVerdict(False, f"the guest has not stayed up: libvirt says {(events or ['nothing'])[-1]}")
-    cause = " ".join(end.errors.replace("error:", "").partition("/dev/stdin")[2].split()) or end.errors
+    errors = end.errors.partition("/dev/stdin")[2] or end.errors  # The first line says only that it has failed.
+    cause = " ".join(re.sub("(?m)^error: (internal error: )?", "", errors).split())
     is_denied = "Permission denied" in cause and any(clone in cause for clone in drill.clones.values())
     for directory, clone in drill.clones.items():
         cause = cause.replace(clone, directory)
