@@ -233,6 +233,62 @@ echo mine >ring; sync ring
         assert f"{nodes.two.home}/.data" not in subprocess.check_output(["losetup"], text=True)
 
 
+STAND_IN = """\
+import time
+from pathlib import Path
+from farmd.base.drill_program import NodeVerdict, serve
+
+HERE = Path(__file__).parent
+
+def run(drill):
+    (clone,) = map(Path, drill.clones.values())
+    rows = (clone / "rows").read_text()
+    (clone / "rows").write_text("the drill's")
+    (HERE / "started").touch()
+    while (HERE / "hang").exists():
+        time.sleep(0.1)
+    return NodeVerdict(True, rows)
+
+def clean(drill):
+    if (HERE / "stuck").exists():
+        raise OSError("the engine hangs")
+    (HERE / "started").unlink(missing_ok=True)
+
+serve(lambda drill: "", run, clean)
+"""
+
+
+@pytest.mark.parametrize("options", ["", "--image 128M"])
+def test_a_drill_program_gets_the_clone_and_owes_its_clean_up_until_that_succeeds(tmp_path, monkeypatch, options):
+    def want_program():
+        program = {"python_module": "stand_in", "module": tmp_path.name}
+        wanted = {"script": "", "within_s": 60, "environment": {}, "program": program}
+        (nodes.two.state / "m" / TRIAL_WANTED).write_bytes(request_line("trial", 1, wanted))
+        return tidy(nodes.two)
+
+    (tmp_path / "stand_in.py").write_text(STAND_IN)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
+    started = tmp_path / "started"
+    with TwoNodes("mtp", *options.split(), disks={2: "512M"}) as nodes:
+        begin(nodes)
+        (nodes.one.data / "rows").write_text("42 rows")
+        subprocess.run(["sync", "--file-system", nodes.one.data], check=True)
+        assert (result(nodes.two, want_program())["said"], started.exists()) == ("42 rows", False)
+
+        for name in ("hang", "stuck"):
+            (tmp_path / name).touch()
+        process = want_program()
+        nodes.two.wait("the program runs", lambda _: started.exists())
+        process.kill()
+        process.wait()
+        assert "the engine hangs" in result(nodes.two, tidy(nodes.two))["said"]
+        assert started.exists()
+        (tmp_path / "stuck").unlink()
+        result(nodes.two, tidy(nodes.two))
+        assert not started.exists()
+        assert nodes.one.ctl("verify")["equal"]
+
+
 @rotates
 def test_what_changes_in_an_image_after_the_first_round_is_cloned_or_ends_the_trial() -> None:
     def clone(name: str, *, then: Callable[[], object]) -> Path:

@@ -7,7 +7,7 @@ from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
 from tests.servers import stacks
 from tests.servers.database import lose_power, wait_state
-from tests.servers.stacks import FILES, FOLDER, containers, ctl, farmctl, orders, page, sh
+from tests.servers.stacks import FILES, FOLDER, ctl, farmctl, orders, page, sh
 
 pytestmark = pytest.mark.lab
 
@@ -70,6 +70,10 @@ def left_over(lab):
     return [word for word in sh(lab, "node2", script).split() if "drill" in word or "-trial" in word]
 
 
+def containers(lab):
+    return sh(lab, "node2", f"{lab.plan.containers} ps --all --format '{{{{.Names}}}}'").split()
+
+
 def wait(lab, what, condition):
     try:
         Farm(lab).wait(what, condition, seconds=150)
@@ -81,7 +85,7 @@ def wait(lab, what, condition):
 
 def begin_hanging_drill(lab):
     give_scripts(lab, "node2", probe=HANGS_IN_A_DRILL)
-    wait(lab, "a drill runs", lambda: "farm_drill_shop-web-1" in containers(lab, "node2"))
+    wait(lab, "a drill runs", lambda: "farm_drill_shop-web-1" in containers(lab))
 
 
 def write_job(lab, name, script, more=""):
@@ -131,7 +135,7 @@ def pass_and_give_way(lab):
     assert "->" not in sh(lab, "node2", f"{lab.plan.containers} ps --format '{{{{.Ports}}}}'")
     assert "stray-containers" not in stacks.problems(lab, "node2")
     sh(lab, "node2", "systemctl stop farmd; systemctl kill --signal=KILL farm-trial@shop")
-    wait(lab, "the containers are gone without farmd", lambda: containers(lab, "node2", "--all") == [])
+    wait(lab, "the containers are gone without farmd", lambda: containers(lab) == [])
     sh(lab, "node2", "systemctl start farmd")
 
     begin_hanging_drill(lab)

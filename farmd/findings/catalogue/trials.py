@@ -31,7 +31,7 @@ NO_STANDBY_TEST_OF_GUESTS = NO_STANDBY_TEST.variant(
     text="{unit} runs a container or a virtual machine, which a drill cannot start"
 )
 DRILL_NOT_ISOLATED = NO_STANDBY_TEST.variant(
-    text="{hindrance}, which a drill cannot keep apart from the real one",
+    text="{hindrance}, so no drill can be isolated",
     remedy="Test it with a switchover there and back: `farmctl module drill {module}`",
 )
 
