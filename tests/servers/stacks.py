@@ -148,8 +148,9 @@ def compose(lab: Lab, node: str, words: str, folder: str = FOLDER) -> str:
 
 
 def containers(lab, node, options=""):
-    """Return the names of the running containers; with `--all`, of all."""
-    return sorted(sh(lab, node, f"{lab.plan.containers} ps {options} --format '{{{{.Names}}}}'").split())
+    """Return the names of the running containers; with `--all`, of all. A standby's drill comes and goes."""
+    names = sh(lab, node, f"{lab.plan.containers} ps {options} --format '{{{{.Names}}}}'").split()
+    return sorted(name for name in names if not name.startswith("farm_drill_"))
 
 
 def request(path, address=VIP, port=PORT, host="", source=None, timeout_s=3.0):
