@@ -17,7 +17,7 @@ import shutil
 import stat
 import sys
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import pairwise
 from pathlib import Path, PurePath
 from typing import Any
@@ -28,7 +28,7 @@ from farmd.base.files.mount_table import MountTable
 from farmd.base.lack import may_be_gone
 from farmd.base.net.codec import from_json, to_json
 from farmd.config.module.values import ModuleConfig
-from farmd.findings.catalogue.footprint import CONTAINER_DATA_OUTSIDE
+from farmd.findings.catalogue.footprint import CONTAINER_DATA_OUTSIDE, CONTAINER_RESTARTS_ITSELF
 from farmd.host import cgroups, systemd, writes
 
 _ENGINE_PROCESSES = {"docker": "dockerd", "podman": "conmon"}
@@ -38,6 +38,8 @@ _PROJECT = "com.docker.compose.project"
 """Docker Compose and podman-compose both set this label, and those whose names begin with it."""
 _SYSTEM_FILES = ("/etc", "/usr")
 """A single file from here, such as /etc/localtime, is often mounted without `ro`, and is no data."""
+_RESTART_POLICIES = ("always", "unless-stopped", "on-failure")
+"""After a power cut, Docker takes each container that ran for failed."""
 _ANSWER_S = 8.0
 _MOST_LAYER_FILES = 3
 
@@ -105,6 +107,13 @@ class ContainerSurvey:
     """Why the lists may be incomplete."""
     images: dict[str, list[str]] = field(default_factory=dict)
     """By engine, the names of the containers' images."""
+    restarting: list[str] = field(default_factory=list)
+    """The containers with a restart policy, or else the options in the units that would make one."""
+
+
+def may_have_containers(owner: ContainerOwner) -> bool:
+    """Return whether `owner` has units, and this node has systemd and a container engine."""
+    return systemd.present() and bool(owner.units) and any(map(shutil.which, _ENGINE_PROCESSES))
 
 
 async def ask(owner: ContainerOwner) -> ContainerSurvey:
@@ -113,7 +122,7 @@ async def ask(owner: ContainerOwner) -> ContainerSurvey:
     Runs this module as a program outside farmd's sandbox. A failure is returned in the survey's `doubt`. The survey is
     empty without systemd, units, or a container engine.
     """
-    if not systemd.present() or not owner.units or not any(map(shutil.which, _ENGINE_PROCESSES)):
+    if not may_have_containers(owner):
         return ContainerSurvey()
     try:
         return from_json(ContainerSurvey, await writes.ask(__name__, json.dumps(to_json(owner))))
@@ -123,20 +132,22 @@ async def ask(owner: ContainerOwner) -> ContainerSurvey:
         return ContainerSurvey(doubt="the engine does not answer")
 
 
-async def require_mirrored_mounts(owner: ContainerOwner) -> ContainerSurvey:
+async def require_fit_containers(owner: ContainerOwner) -> ContainerSurvey:
     """Survey the containers of `owner`, whose mirror is about to be added, and return the result.
 
-    Raises Refused if a container has a writable mount that the mirror would not cover.
+    Raises Refused if a container has a writable mount that the mirror would not cover, or a restart policy.
     """
     answer = await ask(owner)
-    if not answer.mounts:
-        return answer
-    raise CONTAINER_DATA_OUTSIDE.error(
-        unit=owner.units[0],
-        places=[place.describe() for place in answer.mounts],
-        directory=owner.mirrored[0],
-        options=_directory_options(owner, answer.mounts),
-    )
+    if answer.mounts:
+        raise CONTAINER_DATA_OUTSIDE.error(
+            unit=owner.units[0],
+            places=[place.describe() for place in answer.mounts],
+            directory=owner.mirrored[0],
+            options=_directory_options(owner, answer.mounts),
+        )
+    if answer.restarting:
+        raise CONTAINER_RESTARTS_ITSELF.error(unit=owner.units[0], containers=answer.restarting)
+    return answer
 
 
 def _directory_options(owner: ContainerOwner, mounts: Sequence[ContainerPlace]) -> str:
@@ -151,7 +162,8 @@ def survey(owner: ContainerOwner, clues: UnitClues, engines: Collection[str]) ->
     Asks the `engines` ("docker", "podman"), and those that the service's commands call. `clues` tell which containers
     are the service's. An engine's failure is returned in the survey's `doubt`.
     """
-    called = {engine for command in clues.commands for engine in _ENGINE_COMMAND.findall(command)}
+    called = called_engines(clues)
+    restarting: list[str] = []
     mounts: list[ContainerPlace] = []
     layer_files: list[ContainerPlace] = []
     doubt = "no container of it was found among root's" if called else ""
@@ -159,7 +171,9 @@ def survey(owner: ContainerOwner, clues: UnitClues, engines: Collection[str]) ->
     images: dict[str, list[str]] = {}
     for engine in sorted({*engines, *called}):
         try:
-            for container in select_owned(_list_containers(engine), owner, clues):
+            containers = list_containers(engine)
+            restarting += map(name_of, select_restarting(containers, owner, clues))
+            for container in select_owned(containers, owner, clues):
                 doubt = ""
                 images[engine] = sorted({*images.get(engine, ()), container["Config"]["Image"]})
                 writable = list(_writable_mounts(engine, container))
@@ -169,7 +183,29 @@ def survey(owner: ContainerOwner, clues: UnitClues, engines: Collection[str]) ->
         except (OSError, ValueError) as error:
             if engine in called:  # Another engine's trouble is no concern of this service.
                 failure = f"{engine} cannot be asked: {reason(error) if isinstance(error, OSError) else error}"
-    return ContainerSurvey(mounts, layer_files, failure or doubt, images)
+    return ContainerSurvey(mounts, layer_files, failure or doubt, images, restarting or _restart_options(clues))
+
+
+def called_engines(clues: UnitClues) -> set[str]:
+    """Return the engines that a service's commands call."""
+    return {engine for command in clues.commands for engine in _ENGINE_COMMAND.findall(command)}
+
+
+def _restart_options(clues: UnitClues) -> list[str]:
+    """Return the options such as `--restart=always` in a service's commands. Its container may not exist yet."""
+    pairs = {pair for command in clues.commands for pair in pairwise(_words(command))}
+    values = [value for option, value in pairs if option == "--restart" and value.startswith(_RESTART_POLICIES)]
+    return [f"--restart={value}" for value in sorted(values)]
+
+
+def select_restarting(containers: Sequence[Container], owner: ContainerOwner, clues: UnitClues) -> list[Container]:
+    """Return the owner's containers that have a restart policy.
+
+    farmd changes and stops these, so neither an image nor a port counts as a clue: a stranger may have the same.
+    """
+    without_ports = replace(owner, ports=[])
+    owned = _with_projects([item for item in containers if _is_owned(item, without_ports, clues)], containers)
+    return [item for item in owned if (item["HostConfig"].get("RestartPolicy") or {}).get("Name") in _RESTART_POLICIES]
 
 
 def select_owned(containers: Sequence[Container], owner: ContainerOwner, clues: UnitClues) -> list[Container]:
@@ -178,6 +214,11 @@ def select_owned(containers: Sequence[Container], owner: ContainerOwner, clues: 
     if not owned:  # `docker run` needs neither a name nor a port.
         words = {word for command in clues.commands for word in _words(command)}
         owned = [item for item in containers if item["State"]["Running"] and item["Config"]["Image"] in words]
+    return _with_projects(owned, containers)
+
+
+def _with_projects(owned: Sequence[Container], containers: Sequence[Container]) -> list[Container]:
+    """Return the containers `owned`, and those among all `containers` that are in their Compose projects."""
     projects = {_labels(container).get(_PROJECT) for container in owned} - {None}
     return [
         container
@@ -198,11 +239,11 @@ def _is_owned(container: Container, owner: ContainerOwner, clues: UnitClues) -> 
     names = {name for command in clues.commands for name in _names_in(command)}
     project_folder = labels.get(f"{_PROJECT}.working_dir", "")
     project_files = labels.get(f"{_PROJECT}.config_files", "").split(",")
-    if names.intersection([_name(container), labels.get(_PROJECT), project_folder, *project_files]):
+    if names.intersection([name_of(container), labels.get(_PROJECT), project_folder, *project_files]):
         return True
     if project_folder and os.path.realpath(project_folder) in map(os.path.realpath, clues.folders):
         return True
-    if project_folder and _is_inside(project_folder, owner.mirrored):
+    if project_folder and is_inside(project_folder, owner.mirrored):
         return True
     if not state["Running"]:
         return False
@@ -212,7 +253,7 @@ def _is_owned(container: Container, owner: ContainerOwner, clues: UnitClues) -> 
             if is_for_clients and f"{binding['HostPort']}/{inner_port.partition('/')[2]}" in owner.ports:
                 return True
     sources = [mount.get("Source", "") for mount in container.get("Mounts") or () if mount.get("RW")]
-    return any(_is_inside(source, owner.mirrored) for source in sources if source)
+    return any(is_inside(source, owner.mirrored) for source in sources if source)
 
 
 def _names_in(command: str) -> list[str]:
@@ -236,12 +277,12 @@ def _labels(container: Container) -> Mapping[str, str]:
     return container["Config"].get("Labels") or {}
 
 
-def _name(container: Container) -> str:
+def name_of(container: Container) -> str:
     """Return the name of `container`, without Docker's leading slash."""
     return str(container["Name"]).removeprefix("/")
 
 
-def _is_inside(path: str, folders: Sequence[str]) -> bool:
+def is_inside(path: str, folders: Sequence[str]) -> bool:
     """Return whether `path` is one of `folders` or lies below one, with symbolic links resolved."""
     return any(Path(os.path.realpath(path)).is_relative_to(os.path.realpath(folder)) for folder in folders)
 
@@ -253,12 +294,12 @@ def _writable_mounts(engine: str, container: Container) -> Iterator[ContainerPla
             continue
         source, volume = mount.get("Source", ""), mount.get("Name", "")
         if mount["Type"] == "volume":
-            options = json.loads(_call(engine, "volume", "inspect", volume))[0].get("Options") or {}
+            options = json.loads(call_engine(engine, "volume", "inspect", volume))[0].get("Options") or {}
             if {"bind", "rbind"}.intersection(options.get("o", "").split(",")):
                 source, volume = options.get("device", source), ""
             elif options.get("type") in ("nfs", "nfs4", "cifs", "tmpfs"):  # Mounted only while the container runs.
                 continue
-        yield ContainerPlace(_name(container), mount["Destination"], volume, source)
+        yield ContainerPlace(name_of(container), mount["Destination"], volume, source)
 
 
 def _is_left_behind(place: ContainerPlace, owner: ContainerOwner) -> bool:
@@ -266,7 +307,7 @@ def _is_left_behind(place: ContainerPlace, owner: ContainerOwner) -> bool:
     source = os.path.realpath(place.source)
     # The engines' own folders are always local, and that is where volumes lie.
     local = owner.local if place.volume else [*owner.local, *writes.ALWAYS_LOCAL]
-    if not place.source or _is_inside(source, owner.mirrored) or _is_local_path(place.path, owner):
+    if not place.source or is_inside(source, owner.mirrored) or _is_local_path(place.path, owner):
         return False
     if writes.matches(source, local) or writes.matches(place.source, local):
         return False
@@ -286,7 +327,7 @@ def _layer_files(engine: str, container: Container, owner: ContainerOwner) -> li
         return places
     mounted = [*_SYSTEM_FILES, *(mount["Destination"] for mount in container.get("Mounts") or ())]
     root = f"/proc/{container['State']['Pid']}/root"
-    for line in _call(engine, "container", "diff", container["Id"]).splitlines():
+    for line in call_engine(engine, "container", "diff", container["Id"]).splitlines():
         path = line.partition(" ")[2]
         if any(map(PurePath(path).is_relative_to, mounted)) or _is_local_path(path, owner):
             continue
@@ -294,7 +335,7 @@ def _layer_files(engine: str, container: Container, owner: ContainerOwner) -> li
             about = os.lstat(root + path)
             # The engine's init program is mounted from another file system.
             if stat.S_ISREG(about.st_mode) and about.st_size and not _is_mount_point(path, container):
-                places.append(ContainerPlace(_name(container), path))
+                places.append(ContainerPlace(name_of(container), path))
         if len(places) == _MOST_LAYER_FILES:
             break
     return places
@@ -306,9 +347,9 @@ def _is_mount_point(path: str, container: Container) -> bool:
     return any(entry.path == Path(path) for entry in table.entries)
 
 
-def _list_containers(engine: str) -> list[Container]:
+def list_containers(engine: str) -> list[Container]:
     """Return all containers of an engine, also stopped ones. Raises OSError and ValueError."""
-    ids = _call(engine, "ps", "--all", "--quiet", "--no-trunc").split()
+    ids = call_engine(engine, "ps", "--all", "--quiet", "--no-trunc").split()
     if not ids:
         return []
     # The status is 1 if a container was removed meanwhile. The others are printed all the same.
@@ -316,7 +357,7 @@ def _list_containers(engine: str) -> list[Container]:
     return list(json.loads(end.output.strip() or end.checked()))
 
 
-def _call(engine: str, *words: str) -> str:
+def call_engine(engine: str, *words: str) -> str:
     """Run the container `engine` with the arguments `words`, and return its output. Raises OSError if it fails."""
     return programs.run([engine, *words], _ANSWER_S).checked()
 

@@ -91,10 +91,10 @@ async def container_notes(unit: str, directories: Sequence[str], ports: Sequence
     """Return warnings about where the containers of `unit` keep data that the mirrored `directories` would miss.
 
     `ports` are the module's ports, which help to find its containers. Raises Refused if a container has a writable
-    mount outside `directories`.
+    mount outside `directories`, or a restart policy.
     """
     owner = containers.ContainerOwner([unit], list(directories), [], list(ports))
-    survey = await containers.require_mirrored_mounts(owner)
+    survey = await containers.require_fit_containers(owner)
     notes = []
     if survey.doubt:
         notes.append(f"WARNING: farmd cannot tell where the containers of {unit} keep their data: {survey.doubt}")

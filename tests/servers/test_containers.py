@@ -5,8 +5,11 @@ import json
 
 import pytest
 
+from farmd.base.errors import FarmError
+from farmd.findings.catalogue.footprint import CONTAINER_RESTARTS_ITSELF, RESTART_POLICY_REMOVED
 from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
+from farmd.model.cluster.nodes import Power
 from tests.servers import stacks
 from tests.servers.database import NODES, PAIR, add_module, form_farm, must, wait_state
 from tests.servers.documents import recipe
@@ -39,16 +42,16 @@ def sh(lab, node, script):
     return must(lab, node, "bash", "-ec", script)
 
 
-def write_stack(lab, *volumes):
+def write_stack(lab, *volumes, **keys):
     command = ["sh", "-c", "mkdir -p /data; echo up >/data/index.html; exec httpd -f -h /data"]
     web = {"image": "bb:1", "init": True, "ports": [f"{PORT}:80"], "volumes": volumes, "command": command}
     bound = {"driver_opts": {"type": "none", "o": "bind", "device": "/srv/shop/bound"}}
-    stack = {"services": {"web": web}, "volumes": {"data": {}, "bound": bound}}
+    stack = {"services": {"web": web | keys}, "volumes": {"data": {}, "bound": bound}}
     lab.server("node1").path("/srv/shop/compose.yaml").write_text(json.dumps(stack))
 
 
-def start_stack(lab, *volumes):
-    write_stack(lab, *volumes)
+def start_stack(lab, *volumes, **keys):
+    write_stack(lab, *volumes, **keys)
     sh(lab, "node1", "systemctl restart shop")
     page = ["curl", "-sf", f"127.0.0.1:{PORT}"]
     Farm(lab).wait("the stack answers", lambda: lab.server("node1").run(page).returncode == 0, seconds=120)
@@ -72,7 +75,7 @@ def lab(module_servers, package):
     for node in PAIR:
         lab.server(node).path("/etc/systemd/system/shop.service").write_text(UNIT)
         sh(lab, node, "mkdir -p /srv/shop/bound /srv/uploads; systemctl daemon-reload")
-    sh(lab, "node1", "docker run -d --name stranger --init -v strangers:/data bb:1 sleep 9999")
+    sh(lab, "node1", "docker run -d --name stranger --restart always --init -v strangers:/data bb:1 sleep 9999")
     form_farm(lab, package)
     return lab
 
@@ -100,7 +103,20 @@ def test_a_module_from_files_is_refused_too(lab):
     assert not lab.server("node1").path("/etc/farmd/modules/shop").exists()
 
 
+def test_a_restart_policy_is_refused_by_template_from_files_and_by_the_api(lab):
+    start_stack(lab, "bound:/data", restart="unless-stopped")
+
+    for words in (f"mirror --name shop --vip {VIP} --with node2 {OPTIONS}", "/opt/shop"):
+        status, text = farmctl(lab, f"--json module add {words} --yes")
+        assert (bool(status), CONTAINER_RESTARTS_ITSELF.code in text, "shop-web-1" in text) == (True,) * 3, text
+    module = lab.server("node1").path("/opt/shop/module.toml").read_text()
+    with pytest.raises(FarmError) as refusal:
+        lab.api("node1").change_configuration(module="shop", module_toml=module, yes=True)
+    assert CONTAINER_RESTARTS_ITSELF.matches(refusal.value), refusal.value
+
+
 def test_a_volume_that_was_moved_as_the_guide_says_follows_a_switchover(lab):
+    start_stack(lab, "data:/data")
     sh(lab, "node1", "docker exec shop-web-1 sh -c 'echo order >/data/order'")
     moving = recipe("how-to/containers.md", "volume inspect").replace("store", "shop").replace("podman", "docker")
     sh(lab, "node1", moving)
@@ -154,6 +170,36 @@ def test_an_image_that_the_standby_lacks_is_named(lab):
 
     sh(lab, "node2", IMAGE.splitlines()[-1])
     Farm(lab).wait("status is content", lambda: not is_named(), seconds=120)
+
+
+def test_a_restart_policy_that_comes_later_is_reported_and_starts_nothing_on_a_standby(lab):
+    def policies(node):
+        inspect = "docker inspect -f '{{.Name}}={{.HostConfig.RestartPolicy.Name}}' $(docker ps -aq)"
+        return set(sh(lab, node, inspect).split())
+
+    def is_reported():
+        return any(map(RESTART_POLICY_REMOVED.matches, lab.api("node1").status().data["problems"]))
+
+    write_stack(lab, "./data:/data", restart="always")
+    must(lab, "node1", "farmctl", "module", "restart", "shop")
+    Farm(lab).wait("status names the policy", is_reported, seconds=120)
+    assert policies("node1") == {"/shop-web-1=no", "/stranger=always"}
+
+    # As an earlier release has left it on a former primary.
+    sh(lab, "node2", "docker run -d --name left --restart always --init -l com.docker.compose.project=shop "
+       "-l com.docker.compose.project.working_dir=/srv/shop bb:1 sleep 9999; sync")  # fmt: skip
+    lab.power("node2", Power.CUT)
+    lab.power("node2", Power.ON)
+    Farm(lab).wait("the standby has no policy", lambda: policies("node2") == {"/left=no"}, seconds=120)
+    assert stacks.containers(lab, "node2") == []
+    assert lab.exec("client1", ["curl", "-sf", f"http://{VIP}:{PORT}/order"]).stdout == "order\n"
+    sh(lab, "node2", "docker rm left")
+    wait_state(lab, "node2", "SECOND (Ready)", 240, "shop")
+
+    write_stack(lab, "./data:/data")
+    must(lab, "node1", "farmctl", "module", "restart", "shop")
+    Farm(lab).wait("status is content", lambda: not is_reported(), seconds=120)
+    must(lab, "node1", "farmctl", "status", "--wait")
 
 
 def test_no_container_outlives_a_takeover(lab):

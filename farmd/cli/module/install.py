@@ -177,12 +177,12 @@ def _checked_uploads(given: list[str]) -> tuple[str, ...]:
 
 
 def _check_containers(module: ModuleConfig) -> None:
-    """Raise FarmError if a container of `module` mounts data that the module does not mirror."""
+    """Raise FarmError if a container of `module` mounts data that the module does not mirror, or restarts itself."""
     import asyncio
 
     from farmd.host import containers
 
-    asyncio.run(containers.require_mirrored_mounts(containers.ContainerOwner.of_module(module)))
+    asyncio.run(containers.require_fit_containers(containers.ContainerOwner.of_module(module)))
 
 
 @verb()

@@ -21,7 +21,7 @@ from farmd.daemon.changes.initial_data import MirrorContent, check_content
 from farmd.daemon.changes.plans import RevisionDraft
 from farmd.findings.catalogue.applications import JOBS_MODULE_NOT_REMOVED
 from farmd.findings.catalogue.changes import CHANGE_DROPS_RUNNING_MIRROR, CHANGE_ENDS_MIRROR
-from farmd.findings.catalogue.footprint import CONTAINER_DATA_OUTSIDE
+from farmd.findings.catalogue.footprint import CONTAINER_DATA_OUTSIDE, CONTAINER_RESTARTS_ITSELF
 from farmd.findings.catalogue.operations import PEER_MAY_BE_NEWER
 from farmd.host.containers import ContainerOwner
 from farmd.model.plans import DATA_SET_ASIDE, ChangePlan, Needs, PlanStep, Risk
@@ -49,7 +49,7 @@ async def refuse_unsafe_removals(draft: RevisionDraft, call: CallNode) -> None:
 
 
 async def refuse_unmirrored_containers(draft: RevisionDraft, contents: Sequence[MirrorContent], call: CallNode) -> None:
-    """Raise Refused if a container of a new mirror in `draft` keeps data outside the mirror's directories.
+    """Raise Refused if a container of a new mirror in `draft` keeps data outside it, or has a restart policy.
 
     Asks the node whose data the mirror begins with, or both if `contents` do not name it.
     """
@@ -63,8 +63,8 @@ async def refuse_unmirrored_containers(draft: RevisionDraft, contents: Sequence[
         for node in firsts.get(module.name, module.pair.nodes):
             try:
                 await call(node, "POST", "/v1/container-data", owner, within_s=_EXAMINE_S)
-            except FarmError as error:  # A node that cannot say reports such data when it runs the module.
-                if CONTAINER_DATA_OUTSIDE.matches(error):
+            except FarmError as error:  # A node that cannot say reports that when it runs the module.
+                if CONTAINER_DATA_OUTSIDE.matches(error) or CONTAINER_RESTARTS_ITSELF.matches(error):
                     raise
 
 

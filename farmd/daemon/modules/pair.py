@@ -40,6 +40,7 @@ from farmd.daemon.modules.replica import (
 from farmd.daemon.modules.requests import (
     CommandBody,
 )
+from farmd.daemon.modules.restart_policies import RestartPolicyRemover
 from farmd.daemon.modules.services import ApplicationCheckpoint, StraySweep
 from farmd.daemon.modules.syncing import CommitWatch
 from farmd.daemon.modules.updating import ApplicationUpdate
@@ -152,6 +153,7 @@ class PrimaryStandby(Controller, Placement):
         names = config.me.name, self._peer.name
         neighbours = guests_on(config.modules, self._peer.name)
         self.footprint = FootprintMonitor(supervisor, nodes, names, lambda: can_hand_over(self._seen), emit, neighbours)
+        self._policies = RestartPolicyRemover(supervisor, config.me.name, lambda: self.is_primary, emit)
         self.update = ApplicationUpdate(supervisor, mirrors.folder(mirror.name), emit)
         self._checkpoint = ApplicationCheckpoint(supervisor.config.services, self.wake)
         self._shall_leave = False
@@ -265,6 +267,7 @@ class PrimaryStandby(Controller, Placement):
         if self.commits.finding is not None:
             yield self.commits.finding
         yield from self.footprint.findings
+        yield from self._policies.findings
         if self.update.manager_pid:
             yield APPLICATION_UPDATING(module=self._supervisor.config.name, pid=self.update.manager_pid)
         if self._seen.replica.role is ReplicaRole.PRIMARY and not self._seen.peer_wanted:
@@ -338,6 +341,7 @@ class PrimaryStandby(Controller, Placement):
         name = self._supervisor.config.name
         helper_tasks = [asyncio.create_task(self.readiness.run(), name=f"readiness of {name}")]
         helper_tasks.append(asyncio.create_task(self.footprint.run(), name=f"footprint of {name}"))
+        helper_tasks.append(asyncio.create_task(self._policies.run(), name=self._policies.name))
         helper_tasks.append(asyncio.create_task(self.commits.run(), name=f"commits of {name}"))
         if self._filter is not None:
             helper_tasks.append(asyncio.create_task(self.clients.run(), name=f"clients of {name}"))

@@ -165,8 +165,8 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
         return await module_plan.examine_mirror(_lines(directories), with_, mirror_port, config, nodes, services)
 
     async def survey_containers(body: containers.ContainerOwner) -> Mapping[str, Any]:
-        """Return what a new mirror's containers on this node write outside it. A writable mount there is refused."""
-        return asdict(await containers.require_mirrored_mounts(body))
+        """Return what a new mirror's containers on this node write outside it, or refuse the mirror."""
+        return asdict(await containers.require_fit_containers(body))
 
     async def output(request: Request, module: str) -> OutputData:
         """Return the output of a module's scripts from `offset` on; by default its last 4 KiB."""

@@ -59,6 +59,27 @@ CONTAINER_DATA_OUTSIDE = refusal(
     "Then restart {unit}, and add it again",
     runbook="containers",
 )
+_NO_POLICY = "Remove `--restart` from the unit, or `restart` and `restart_policy` from the Compose file, on both nodes"
+CONTAINER_RESTARTS_ITSELF = refusal(
+    "container-restarts-itself",
+    "{unit}",
+    "it has a restart policy ({containers}), by which the engine would start it on the standby after a boot",
+    _NO_POLICY + ": farmd restarts it. Then have {unit} make its containers anew, and add it again",
+    runbook="containers",
+)
+RESTART_POLICY_REMOVED = warning(
+    "container-restart-policy",
+    "module {module} has started {containers} with a restart policy. farmd has taken that away on {me}, or the engine "
+    "would start the module on a standby after a boot",
+    _NO_POLICY + ", and run `farmctl module restart {module}`. Give the module a check for each container that may end",
+    runbook="containers",
+)
+RESTART_POLICY_STAYS = RESTART_POLICY_REMOVED.variant(
+    severity=Severity.ERROR,
+    text="the engine on {me} would start {containers} of module {module} after a boot, also on a standby, and farmd "
+    "cannot take that restart policy away: {cause}",
+    remedy=_NO_POLICY + ". Then remove the containers on the standby, and run `farmctl module restart {module}`",
+)
 FOREIGN_LISTENER = error(
     "foreign-listener",
     "module {module} does not answer at its port {port}: {program} does, and {standby} may get no copy of its data",

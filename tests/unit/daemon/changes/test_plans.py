@@ -16,7 +16,7 @@ from farmd.daemon.changes.routes import ConfigurationRoutes
 from farmd.findings.catalogue.changes import CHANGE_ENDS_MIRROR
 from farmd.findings.catalogue.consent import CONSENT_NEEDED, PLAN_STALE, RISK_NOT_ACCEPTED
 from farmd.findings.catalogue.databases import NOT_MADE_DURABLE
-from farmd.findings.catalogue.footprint import CONTAINER_DATA_OUTSIDE
+from farmd.findings.catalogue.footprint import CONTAINER_DATA_OUTSIDE, CONTAINER_RESTARTS_ITSELF
 from farmd.findings.catalogue.operations import PEER_MAY_BE_NEWER
 from farmd.findings.catalogue.revisions import CHANGE_UNDER_WAY
 from farmd.model.envelope import OPERATION_VARIABLE
@@ -174,6 +174,12 @@ def test_a_mirror_whose_container_keeps_data_outside_it_is_refused(farm, node, w
     farm.answers[node, "/v1/container-data"] = outside
 
     farm.refuses(CONTAINER_DATA_OUTSIDE, **wanted, yes=True)
+
+
+def test_a_mirror_whose_container_has_a_restart_policy_is_refused(farm):
+    farm.answers["node0", "/v1/container-data"] = CONTAINER_RESTARTS_ITSELF.error(unit="db", containers=["db"])
+
+    farm.refuses(CONTAINER_RESTARTS_ITSELF, **NEW_DB, yes=True)
 
 
 def test_alone_has_its_risks(farm):
