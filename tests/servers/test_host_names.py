@@ -2,6 +2,7 @@
 """Hand-written modules share a proxy by host name, on two servers with pebble. The tests build on each other."""
 
 import json
+import re
 import threading
 from collections import Counter
 from contextlib import contextmanager
@@ -26,6 +27,7 @@ PACKAGES = (
 GUIDE = "how-to/proxy.md"
 NODES = ("node1", "node2")
 SHOP, LATE, BLOG = "shop.example.com", "late.example.com", "blog.example.com"
+MANY = [f"name{number:02}.example.org" for number in range(100)]
 _AS_INSTALLED = f"""
 ip route replace default via {GATEWAY}
 echo nameserver 127.0.0.1 >/etc/resolv.conf
@@ -161,6 +163,40 @@ def test_one_node_gets_the_certificates_and_a_name_that_is_not_ready_holds_up_no
     (other,) = set(NODES) - {orderer}
     sh(lab, other, f"certbot renew --force-renewal --no-random-sleep-on-renew --cert-name {SHOP}")
     Farm(lab).wait("it is renewed", lambda: not {serial() for _ in range(10)} & {old, ""}, seconds=60)
+
+
+def test_a_hundred_names_of_a_domain_share_certificates_and_one_that_fails_costs_no_other(lab):
+    def certified():
+        names = "for file in /etc/letsencrypt/live/example.org_*/cert.pem; do openssl x509 -in $file -text; done"
+        return set(re.findall(r"DNS:([\w.]+)", sh(lab, "node1", f"{names} || true")))
+
+    def wait_all_but(*failing):
+        def is_settled():
+            named = {problem["values"]["host"] for problem in problems(lab, HOST_NOT_IN_DNS)}
+            return named == set(failing) and certified() == set(MANY) - named
+
+        Farm(lab).wait(f"only {failing} lack a certificate", is_settled, seconds=400)
+
+    tell_dns(lab, "set-servfail", host=MANY[0])
+    module = f'services = ["many"]\nsite = {{ hosts = {json.dumps(MANY)}, port = 8001 }}'
+    for node in NODES:
+        sh(lab, node, "cd /etc/systemd/system; sed s/8000/8001/ shop.service >many.service; systemctl daemon-reload")
+    sh(lab, "node1", f"mkdir /var/tmp/many; echo '{module}' >/var/tmp/many/module.toml")
+    type_in(lab, "node1", "farmctl module add /var/tmp/many")
+    wait_all_but(MANY[0])
+    wait_page(lab, f"http://{MANY[1]}/", 301)
+    shared = sh(lab, "node1", "cd /etc/letsencrypt/live; ls -d *example.org*").split()
+    assert len(shared) == 4
+
+    tell_dns(lab, "set-servfail", host=MANY[1])
+    name = sh(lab, "node1", f"cd /etc/letsencrypt/live; for name in {' '.join(shared)}; do "
+              f"openssl x509 -in $name/cert.pem -text | grep -qF DNS:{MANY[1]} && echo $name; done; true")  # fmt: skip
+    renew = f"certbot renew --force-renewal --no-random-sleep-on-renew --cert-name {name.strip()}"
+    Farm(lab).wait(
+        "it is renewed", lambda: lab.server("node1").run(renew.split(), timeout=300).returncode == 0, seconds=400
+    )
+    wait_all_but(*MANY[:2])
+    type_in(lab, "node1", "farmctl module remove many")
 
 
 def test_an_nginx_module_comes_fails_and_goes_beside_the_site(lab):

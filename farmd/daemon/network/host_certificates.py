@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from time import time
@@ -15,14 +15,21 @@ from farmd.base.phrases import some_of
 from farmd.base.privacy import private
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.acme_accounts import AcmeAccount, find_accounts
+from farmd.config.module.values import CertificateSource
 from farmd.daemon.network.proxies import NodeProxies
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.state_file import StateFile
-from farmd.findings.catalogue.proxy import ACME_ACCOUNT_MISSING, HOST_CERTIFICATE_REFUSED, HOST_NOT_IN_DNS
+from farmd.findings.catalogue.proxy import (
+    ACME_ACCOUNT_MISSING,
+    HOST_CERTIFICATE_LIMITED,
+    HOST_CERTIFICATE_REFUSED,
+    HOST_NOT_IN_DNS,
+)
 from farmd.findings.finding import Finding
 from farmd.host import command, systemd
-from farmd.proxy.certificate_orders import HostOrders, failure_cause, next_host
+from farmd.proxy.certificate_orders import CertificateOrder, HostOrders, OrderFailure, next_order, read_failure
+from farmd.proxy.certificates import covered_hosts, read_certificate
 
 _UNIT = "farm-certificate"
 _ORDER_S = 3600
@@ -34,9 +41,9 @@ _DNS_S = 30.0
 
 
 class HostCertificates(Controller):
-    """Orders one certificate for each name, one at a time, on the node that runs certbot's module.
+    """Orders the lacking certificates, one at a time, on the node that runs certbot's module.
 
-    So a name whose DNS is not ready holds up no other. certbot runs in a unit of its own, and outlives farmd.
+    certbot runs in a unit of its own, and outlives farmd.
     """
 
     name = "host_certificates"
@@ -72,17 +79,25 @@ class HostCertificates(Controller):
         if not (systemd.present() and await self._is_orderer()):
             return StepResult()
         if await systemd.properties(_UNIT, "ActiveState") not in ("inactive", "failed"):
+            self._findings = [finding for finding in self._findings if finding.values["host"] in modules]
             return StepResult(self._findings, again_s=_WAITING_S)
         if self._orders is None:
             self._orders = await asyncio.to_thread(self._file.read)
         orders = {host: record for host, record in self._orders.items() if host in modules}
-        self._findings = await asyncio.to_thread(list, self._failures(modules, orders))
-        addresses = dict(zip(modules, await asyncio.gather(*map(_resolve, modules)), strict=True))
-        if (host := next_host(addresses, orders, time())) is None:
-            return StepResult(self._findings, again_s=_DNS_S)
-        self._orders = orders | {host: orders.get(host, HostOrders()).with_order(time(), addresses[host])}
+        failures = await asyncio.to_thread(self._read_failures, orders)
+        self._findings = [self._finding(modules[host], host, orders[host], failures[host]) for host in orders]
+        issued = await asyncio.to_thread(self._issued_hosts, modules)
+        hosts = [host for host in modules if host not in issued or host not in orders]
+        addresses = dict(zip(hosts, await asyncio.gather(*map(_resolve, hosts)), strict=True))
+        all_hosts = [host for module in self._config.modules if module.site for host in module.site.hosts]
+        now_s = time()
+        if (order := next_order(addresses, orders, failures, all_hosts, now_s)) is None:
+            return StepResult(self._findings, again_s=None if issued else _DNS_S)
+        for host in order.hosts:
+            orders[host] = orders.get(host, HostOrders()).with_order(now_s, addresses[host], order.name)
+        self._orders = orders
         await self._file.write(self._orders)  # First, so that no restart of farmd gets around the limits.
-        await self._order(host, accounts[-1])
+        await self._order(order, accounts[-1])
         return StepResult(self._findings, again_s=_WAITING_S)
 
     async def _is_orderer(self) -> bool:
@@ -107,29 +122,42 @@ class HostCertificates(Controller):
                 return serving.get(module.name) == [config.me.id]
         return config.me.id == min(node.id for node in config.nodes if node.id in view.members)
 
-    async def _order(self, host: str, account: AcmeAccount) -> None:
-        """Start certbot for `host` with `account`, without waiting for it. Raises FarmError and OSError."""
+    async def _order(self, order: CertificateOrder, account: AcmeAccount) -> None:
+        """Start certbot for `order` with `account`, without waiting for it. Raises FarmError and OSError."""
         await asyncio.to_thread(self._logs.mkdir, mode=0o700, exist_ok=True)
         argv = ["timeout", str(_ORDER_S), "farmctl", "cluster", "certbot", "--accept", "overwrite"]
-        argv += ["--non-interactive", "--server", account.server, "--account", account.ident]
-        argv += ["--cert-name", host, "--domain", host]
-        start = systemd.detached(argv, f"farmd gets a certificate for {host}", _UNIT, self._log(host))
+        argv += ["--non-interactive", "--server", account.server, "--account", account.ident, *order.certbot_options()]
+        start = systemd.detached(argv, f"farmd gets the certificate {order.name}", _UNIT, self._log(order.name))
         (await command.run(start, "See `journalctl`", _START_S)).checked()
-        self._emit("proxy.certificate-ordered", f"certbot orders a certificate for {host}", {"host": host})
+        for host in order.hosts:
+            self._emit("proxy.certificate-ordered", f"certbot orders a certificate for {host}", {"host": host})
 
-    def _failures(self, modules: Mapping[str, str], orders: Mapping[str, HostOrders]) -> Iterator[Finding]:
-        """Yield a finding for each name whose `orders` have brought no certificate. `modules` is by name."""
+    def _read_failures(self, orders: Mapping[str, HostOrders]) -> dict[str, OrderFailure]:
+        """Return for each name in `orders` how its latest order has ended."""
+        failures = {}
         for host, record in orders.items():
             output = ""
             with suppress(OSError):
-                output = self._log(host).read_text(errors="replace")
-            kind = HOST_CERTIFICATE_REFUSED if record.addresses else HOST_NOT_IN_DNS
-            cause = private(failure_cause(output)) or "certbot has said nothing"
-            yield kind(module=modules[host], host=host, cause=cause, log=self._log(host))
+                output = self._log(record.certificate or host).read_text(errors="replace")
+            failures[host] = read_failure(output, host)
+        return failures
 
-    def _log(self, host: str) -> Path:
-        """Return the file with certbot's output from its latest order for `host`."""
-        return self._logs / f"{host[:250]}.log"
+    def _finding(self, module: str, host: str, record: HostOrders, failure: OrderFailure) -> Finding:
+        kind = HOST_CERTIFICATE_REFUSED if record.addresses else HOST_NOT_IN_DNS
+        if failure.is_limited:
+            kind = HOST_CERTIFICATE_LIMITED
+        cause = private(failure.cause) or "certbot has said nothing"
+        return kind(module=module, host=host, cause=cause, log=self._log(record.certificate or host))
+
+    def _issued_hosts(self, hosts: Iterable[str]) -> frozenset[str]:
+        """Return those of `hosts` that certbot has a certificate for. The proxy needs some seconds to see a new one."""
+        chains = self._folder.glob("live/*/fullchain.pem") if self._folder else ()
+        certificates = (read_certificate(CertificateSource(str(chain.parent))) for chain in chains)
+        return covered_hosts(hosts, (certificate for certificate in certificates if time() < certificate.ends_s))
+
+    def _log(self, certificate: str) -> Path:
+        """Return the file with certbot's output from its latest order of the certificate with that name."""
+        return self._logs / f"{certificate[:250]}.log"
 
 
 async def _resolve(host: str) -> list[str]:

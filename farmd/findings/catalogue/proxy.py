@@ -105,6 +105,10 @@ HOST_NOT_IN_DNS = HOST_CERTIFICATE_REFUSED.variant(
     text="{host} of {module} is not in the DNS, and has got no certificate: {cause}",
     remedy="Point the name at the proxy's VIP, and farmd tries again. {log} has certbot's output",
 )
+HOST_CERTIFICATE_LIMITED = HOST_CERTIFICATE_REFUSED.variant(
+    remedy="The authority issues no more for this domain now. farmd tries again after growing pauses, with many names "
+    "in one certificate. {log} has certbot's output",
+)
 PROXY_CERTIFICATE_EXPIRES = warning(
     "proxy-certificate-expires",
     "the certificate of {module} for {site}, {path}, {days:?expires in about {days} days}{has_ended:?has expired}"

@@ -3,21 +3,48 @@
 
 import os
 
+import pytest
+
 from farmd.config.module.acme_accounts import LETS_ENCRYPT, find_accounts
-from farmd.proxy.certificate_orders import HostOrders, failure_cause, next_host
+from farmd.proxy.certificate_orders import HostOrders, OrderFailure, next_order, read_failure
 
 HOUR_S = 3600
+MANY = [f"name{number}.example.com" for number in range(100)]
+REFUSAL = """Exiting abnormally:
+Traceback (most recent call last):
+  File "acme/client.py", line 1, in _check_response
+acme.messages.Error: urn:ietf:params:acme:error:{}
+
+During handling of the above exception, another exception occurred:
+
+AttributeError: can't set attribute
+Ask for help or search for solutions
+"""
+"""As certbot 2.1 writes it under Python 3.11."""
+LIMIT = REFUSAL.format('rateLimited :: too many certificates (50) already issued for "example.com" in the last 168h')
+
+
+def play(hosts, seconds, authority, addresses_at=lambda now_s: []):
+    """Return the time and the order of each try, and the names left lacking. Each try takes 30 seconds.
+
+    `authority` returns the names in the certificate of an order, and certbot's output.
+    """
+    lacking, records, failures, orders = list(hosts), {}, {}, []
+    for now_s in range(0, seconds, 30):
+        addresses = dict.fromkeys(lacking, addresses_at(now_s))
+        if order := next_order(addresses, records, failures, hosts, now_s):
+            orders.append((now_s, order))
+            issued, output = authority(order, now_s)
+            lacking = [host for host in lacking if host not in issued]
+            for host in order.hosts:
+                records[host] = records.get(host, HostOrders()).with_order(now_s, addresses[host], order.name)
+                failures[host] = read_failure(output, host)
+    return orders, lacking
 
 
 def failing_orders(hosts, seconds, addresses_at=lambda now_s: []):
-    """Return the time and the name of each order, if all fail, and each takes 30 seconds."""
-    records, orders = {}, []
-    for now_s in range(0, seconds, 30):
-        addresses = dict.fromkeys(hosts, addresses_at(now_s))
-        if host := next_host(addresses, records, now_s):
-            records[host] = records.get(host, HostOrders()).with_order(now_s, addresses[host])
-            orders.append((now_s, host))
-    return orders
+    orders, _ = play(hosts, seconds, lambda *_: ((), ""), addresses_at)
+    return [(time_s, order.name) for time_s, order in orders]
 
 
 def most_within(orders, span_s):
@@ -43,15 +70,48 @@ def test_a_hundred_failing_names_leave_orders_for_the_others():
 
 
 def test_a_new_name_comes_before_a_failed_one_and_one_in_the_dns_first():
-    failed = {"a": HostOrders().with_order(0, [])}
-    assert next_host({"a": ["192.0.2.1"], "b": [], "c": ["192.0.2.1"]}, failed, HOUR_S) == "c"
-    assert next_host({"a": ["192.0.2.1"], "b": []}, failed, HOUR_S) == "b"
+    failed = {"a": HostOrders().with_order(0, [], "a")}
+    assert next_order({"a": ["192.0.2.1"], "b": [], "c": ["192.0.2.1"]}, failed, {}, "abc", HOUR_S).hosts == ("c",)
+    assert next_order({"a": ["192.0.2.1"], "b": []}, failed, {}, "ab", HOUR_S).hosts == ("b",)
 
 
-def test_the_cause_is_the_authoritys_own_or_else_certbots_last_words():
-    problem = "  Domain: a.example\n  Type:   dns\n  Detail: DNS problem: NXDOMAIN looking up A\n\nHint: ...\n"
-    assert failure_cause(problem) == "DNS problem: NXDOMAIN looking up A"
-    assert failure_cause("Another instance\nis running.\nAsk for help or search\n") == "Another instance is running"
+def test_only_the_names_of_a_crowded_domain_share_certificates():
+    few = [f"name{number}.example.org" for number in range(20)]
+    orders, lacking = play([*MANY, *few], HOUR_S, lambda order, _: (order.hosts, ""))
+    assert (sorted(len(order.hosts) for _, order in orders), lacking) == ([1] * 20 + [25] * 4, [])
+    assert {order.name for _, order in orders} & {*MANY, *few} == set(few)
+
+
+def test_a_name_for_which_the_whole_order_is_refused_is_ordered_alone():
+    def authority(order, _):
+        if MANY[1] in order.hosts:
+            return (), REFUSAL.format(f'rejectedIdentifier :: Cannot issue for "{MANY[1]}": forbidden by policy')
+        return order.hosts, ""
+
+    orders, lacking = play(MANY, 600, authority)
+    assert (lacking, orders[-1][1].hosts) == ([MANY[1]], (MANY[1],))
+
+
+@pytest.mark.parametrize(("count", "hours"), [(15, 9), (100, 48)])
+def test_names_that_wait_for_the_limit_of_their_domain_share_the_next_certificates(count, hours):
+    issued = []
+
+    def authority(order, now_s):
+        if len(issued) >= now_s // (202 * 60):
+            return (), LIMIT
+        issued.append(order)
+        return order.hosts, ""
+
+    assert play(MANY[:count], hours * HOUR_S, authority, lambda _: ["192.0.2.1"])[1] == []
+
+
+@pytest.mark.parametrize("word", ["Domain", "Identifier"])
+def test_the_cause_is_the_authoritys_own_for_that_name_or_else_certbots_last_words(word):
+    problems = "".join(f"\n  {word}: {name}.example\n  Type:   dns\n  Detail: no A for {name}\n" for name in "ab")
+    assert read_failure(problems, "b.example") == OrderFailure("no A for b")
+    assert read_failure("Another instance\nis running.\nAsk for help\n", "a").cause == "Another instance is running"
+    limited = read_failure(LIMIT, "example.com")
+    assert (limited.is_limited, limited.is_rejected) == (True, False)
 
 
 def test_the_newest_account_comes_last_and_those_of_dry_runs_do_not_count(tmp_path):
