@@ -9,7 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import stat
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from ctypes import c_int64
 from itertools import islice
@@ -77,10 +77,12 @@ def has_entries(root: Path, patterns: Patterns) -> bool:
     return False
 
 
-def walk(root: Path, top: str, patterns: Patterns = ()) -> Iterator[tuple[str, os.DirEntry[str]]]:
+def walk(
+    root: Path, top: str, patterns: Patterns = (), enters: Callable[[str], bool] = lambda _: True
+) -> Iterator[tuple[str, os.DirEntry[str]]]:
     """Yield the name and directory entry of everything below `top` in `root`, parents first.
 
-    A directory that `patterns` exclude is yielded, but not entered.
+    A directory that `patterns` exclude, or that `enters` refuses, is yielded but not entered.
     """
     left = [top]
     while left:
@@ -89,7 +91,7 @@ def walk(root: Path, top: str, patterns: Patterns = ()) -> Iterator[tuple[str, o
             for entry in entries:
                 name = joined(folder, entry.name)
                 yield name, entry
-                if entry.is_dir(follow_symlinks=False) and not is_excluded(patterns, name):
+                if entry.is_dir(follow_symlinks=False) and not is_excluded(patterns, name) and enters(name):
                     left.append(name)
 
 

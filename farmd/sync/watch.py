@@ -24,12 +24,19 @@ _HEAD = struct.Struct("=iIII")
 class TreeWatch:
     """Watches the directories of one tree. It misses writes through a hard link elsewhere, or an open mapping."""
 
-    def __init__(self, root: Path, patterns: trees.Patterns, *, is_blind: bool = False) -> None:
+    def __init__(
+        self,
+        root: Path,
+        patterns: trees.Patterns,
+        *,
+        is_blind: bool = False,
+        enters: Callable[[str], bool] = lambda _: True,
+    ) -> None:
         """Start watching all directories of `root` that `patterns` do not exclude; with `is_blind`, none.
 
-        If the kernel refuses, `is_blind` is set.
+        Directories that `enters` refuses are left out, too. If the kernel refuses, `is_blind` is set.
         """
-        self._root, self._patterns = root, patterns
+        self._root, self._patterns, self._enters = root, patterns, enters
         self._names: dict[int, str] = {}
         self._installed: set[str] = set()
         self._fd = -1
@@ -57,7 +64,7 @@ class TreeWatch:
         """Watch the new directory `top` and all directories below it. Call this before reading its entries."""
         if self.is_blind or not trees.is_directory(self._root, top) or not self._add(top):
             return
-        for name, entry in trees.walk(self._root, top, self._patterns):
+        for name, entry in trees.walk(self._root, top, self._patterns, self._enters):
             if entry.is_dir(follow_symlinks=False):
                 self._add(name)
 
@@ -66,7 +73,7 @@ class TreeWatch:
 
         If the kernel refuses a watch, all watches are given up, and `is_blind` is set.
         """
-        if self.is_blind or trees.is_excluded(self._patterns, name):
+        if self.is_blind or trees.is_excluded(self._patterns, name) or not self._enters(name):
             return False
         mask = _EVENTS | _ONLY_DIRECTORY | _NO_FOLLOW | _NOT_UNLINKED
         try:

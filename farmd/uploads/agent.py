@@ -36,7 +36,8 @@ from farmd.uploads.records import AgentSettings, AgentState, CopyStatus, Halted
 
 _STATUS_S, _STARTING_STATUS_S = 1.0, 0.2
 _FAILED_S = 15.0
-_EXPIRY_S = 3600.0
+_EXPIRY_S, _EXPIRY_FACTOR = 60.0, 100
+"""The pause between two expiries: at least this, and so many times as long as an expiry."""
 _T = TypeVar("_T")
 
 
@@ -134,12 +135,15 @@ class UploadAgent:
             status = replace(self._status, at_s=boot_ns() / 1e9)
             with suppress(OSError):  # Without Syncthing's answer, the status says that it is starting.
                 disk, conflicts = shutil.disk_usage(folder.path), kept.conflict_names()
+                unsent = announcer.unsent.faults
                 status = replace(
                     status,
                     free_bytes=disk.free,
                     disk_bytes=disk.total,
                     conflicts=len(conflicts),
                     conflict_names=conflicts[:SHOWN_NAMES],
+                    unsent={name: unsent[name] for name in sorted(unsent)[:SHOWN_NAMES]},
+                    unsent_count=len(unsent),
                     long_open=announcer.long_open()[:SHOWN_NAMES],
                     is_unwatched=announcer.is_blind,
                 )
@@ -175,7 +179,9 @@ def _repeat(call: Callable[[], _T], folder: OwnedFolder, program: syncthing.Sync
 
 
 def _keep_expiring() -> None:
-    """Delete old versions of files each hour."""
+    """Delete old versions of files again and again."""
     while True:
-        kept.delete_expired(time.time())
-        time.sleep(_EXPIRY_S)
+        began_s = time.monotonic()
+        with suppress(OSError):
+            kept.delete_expired(time.time())
+        time.sleep(max(_EXPIRY_S, (time.monotonic() - began_s) * _EXPIRY_FACTOR))

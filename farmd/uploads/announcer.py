@@ -8,13 +8,13 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
-import re
 import select
 import stat
 import time
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from contextlib import suppress
+from functools import partial
 
 from farmd.base.files.handles import scoped
 from farmd.sync import trees
@@ -23,16 +23,11 @@ from farmd.sync.watch import TreeWatch
 from farmd.uploads import kept
 from farmd.uploads.deletions import MANY_FILES, DeletionGuard
 from farmd.uploads.folder import OwnedFolder
+from farmd.uploads.ignore_file import IgnoreFile, ignore_text
 from farmd.uploads.index import FolderIndex
-from farmd.uploads.names import (
-    CONFLICT_MARK,
-    COUNTING_FILE,
-    IGNORE_FILE,
-    KEPT_FOLDER,
-    MARKER,
-    OWN_PATTERNS,
-    TEMPORARY_PREFIX,
-)
+from farmd.uploads.names import CONFLICT_MARK, COUNTING_FILE, MARKER, OWN_PATTERNS, is_reachable, temporary_name
+from farmd.uploads.syncthing import TOO_LONG
+from farmd.uploads.unsent import UnsentNames
 
 _GATHER_S = 0.005
 """The pause after an event, in which a new file gets its writer, or its last name."""
@@ -71,12 +66,17 @@ class ChangeAnnouncer:
         """The files whose absence is no deletion."""
         self._newly_gone: Counter[str] = Counter()
         self._open_since_s: dict[str, float] = {}
-        self._ignored: set[str] | None = None
+        self._ignore_file = IgnoreFile(self._root)
+        self._retries = 0
+        """Is part of a pattern in the ignore file. When the patterns change, Syncthing tries its failures again."""
+        self._is_reachable = partial(is_reachable, self._root)
+        self.unsent = UnsentNames(self._root, index)
         self._seen_s = self._scanned_s = time.monotonic()
-        self._watch = TreeWatch(self._root, OWN_PATTERNS)
+        self._ignore_file.rescue_upload()
+        self._watch = TreeWatch(self._root, OWN_PATTERNS, enters=self._is_reachable)
         self._examine_tree("")
         self._flush([""])
-        self._write_ignore_file(f"{ignore_text(())}#include {COUNTING_FILE}\n")
+        self._ignore_file.write(f"{ignore_text(())}#include {COUNTING_FILE}\n")
 
     def scan_all(self) -> None:
         """Have Syncthing scan the whole folder for the first time. Raises OSError."""
@@ -111,15 +111,29 @@ class ChangeAnnouncer:
             self._announce(now_s)
         except OSError:  # Syncthing is starting, or its status has the error.
             time.sleep(_AGAIN_S)
+        self.unsent.review()
         self._seen_s = time.monotonic()
 
     def make_way_for_long_names(self) -> None:
-        """Set aside the outdated files that Syncthing cannot, so that its next try succeeds. Raises OSError."""
-        for name in filter(kept.is_too_long, self._index.failed_names()):
+        """Set aside the outdated files that Syncthing cannot, and have it try again. Raises OSError."""
+        count = len(self._set_aside)
+        for name, reason in self._index.failures().items():
+            is_loser = CONFLICT_MARK in reason and reason.endswith(TOO_LONG)
+            if name in self._open_since_s or not (is_loser or kept.is_too_long(name)):
+                continue
             with suppress(OSError):
-                if name not in self._open_since_s and self._index.is_outdated(name):
+                if not self._index.is_outdated(name):
+                    continue
+                if is_loser:
+                    kept.set_conflict_aside(self._root, name)
+                else:
                     kept.keep_version(self._root, name, time.time())
+                if not os.path.lexists(self._root / name):
                     self._set_aside.add(name)
+        if len(self._set_aside) > count:  # By itself, Syncthing may wait for minutes.
+            self._retries += 1
+            self._update_ignored()
+            self._index.scan([MARKER])
 
     def _announce(self, now_s: float) -> None:
         """Take the watch's events, and have Syncthing scan the names that are ready. Raises OSError."""
@@ -149,14 +163,15 @@ class ChangeAnnouncer:
                 self._events[name] = kind
         if self._watch.has_missed or (self.is_blind and now_s - self._scanned_s > _BLIND_SCAN_S):
             self._watch.close()
-            self._watch, self._scanned_s = TreeWatch(self._root, OWN_PATTERNS), now_s
+            self._watch, self._scanned_s = TreeWatch(self._root, OWN_PATTERNS, enters=self._is_reachable), now_s
             self._events[""] = ChangeKind.PERMISSIONS
         # A failed scan has left these. They may have gone since.
         self._events = dict.fromkeys([*self._ready, *self._open_since_s], ChangeKind.PERMISSIONS) | self._events
         self._ready.clear()
         while self._events:  # A directory may add its entries.
             for name, kind in list(self._events.items()):
-                if not trees.is_excluded(OWN_PATTERNS, name):
+                self.unsent.note(name)
+                if self._is_reachable(name) and not trees.is_excluded(OWN_PATTERNS, name):
                     self._examine(name, kind, now_s)
                 del self._events[name]
 
@@ -210,7 +225,7 @@ class ChangeAnnouncer:
                 self._ready.update(closed_files)
         elif stat.S_ISREG(mode) and _is_being_written(f"{self._root}/{name}"):
             self._open_since_s[name] = open_since_s
-        elif CONFLICT_MARK in name:
+        elif kept.has_lost_conflict(self._root, name):
             kept.set_conflict_aside(self._root, name)
         elif not is_known_directory:
             self._ready.add(name)
@@ -221,7 +236,7 @@ class ChangeAnnouncer:
 
         That needs no scan, which would wait behind the fetching, and then find what was deleted meanwhile.
         """
-        is_fetched = old_name == trees.joined(parent_of(name), f"{TEMPORARY_PREFIX}{os.path.basename(name)}.tmp")
+        is_fetched = old_name == temporary_name(name) and old_name not in self.unsent.faults
         if is_fetched:
             self._most_files.update(above(name))
         return is_fetched
@@ -243,9 +258,10 @@ class ChangeAnnouncer:
         recent_s = time.time() - _RECENT_S
         closed_files = []
         files_in = {top: 0}
-        for name, entry in trees.walk(self._root, top, OWN_PATTERNS):
+        for name, entry in trees.walk(self._root, top, OWN_PATTERNS, self._is_reachable):
+            self.unsent.note(name)
             with suppress(OSError):
-                if trees.is_excluded(OWN_PATTERNS, name):
+                if trees.is_excluded(OWN_PATTERNS, name) or not self._is_reachable(name):
                     continue
                 if entry.is_dir(follow_symlinks=False):
                     files_in[name] = 0
@@ -254,7 +270,7 @@ class ChangeAnnouncer:
                 is_recent = entry.is_file(follow_symlinks=False) and entry.stat().st_ctime > recent_s
                 if is_recent and _is_being_written(entry.path):
                     self._open_since_s.setdefault(name, time.monotonic())
-                elif CONFLICT_MARK in name:
+                elif kept.has_lost_conflict(self._root, name):
                     kept.set_conflict_aside(self._root, name)
                 else:
                     closed_files.append(name)
@@ -283,29 +299,15 @@ class ChangeAnnouncer:
             trees.flush_all(self._root)
 
     def _update_ignored(self) -> None:
-        """Have Syncthing skip the files that are being written, and the directories whose deletion waits.
+        """Have Syncthing skip the files that are being written or too deep, and directories whose deletion waits.
 
         It scans a whole directory that is new to it, or that it has to make for a peer's file.
         """
         names = {*self._open_since_s, *dict(self._gone_directories.most_common(_MOST_SHIELDED))}
-        if names != self._ignored or not (self._root / IGNORE_FILE).exists():
-            self._write_ignore_file(ignore_text(names))
-            self._ignored = names
-
-    def _write_ignore_file(self, text: str) -> None:
-        draft = self._root / f"{TEMPORARY_PREFIX}{IGNORE_FILE}.tmp"
-        draft.unlink(missing_ok=True)
-        draft.write_bytes(os.fsencode(text))
-        os.utime(draft, ns=(time.time_ns(),) * 2)  # Syncthing goes by the time, and the kernel's own is coarse.
-        draft.replace(self._root / IGNORE_FILE)
-
-
-def ignore_text(names: Iterable[str]) -> str:
-    """Return the text of Syncthing's ignore file, with these `names` of the upload folder."""
-    lines = ["// farmd writes this file.", f"/{KEPT_FOLDER}", "/lost+found", f"*{CONFLICT_MARK}*"]
-    # A visitor chooses the name, and one bad pattern would stop the folder.
-    lines += ["/" + re.sub(r"[^\w./-]", "?", name) for name in sorted(names)]
-    return "\n".join([*lines, ""])
+        names.update(self.unsent.too_long()[:_MOST_SHIELDED])
+        if self._ignore_file.rescue_upload():  # Syncthing may have skipped anything by that file.
+            self._events[""] = ChangeKind.PERMISSIONS
+        self._ignore_file.write(f"{ignore_text(names)}/{COUNTING_FILE}{self._retries}\n")
 
 
 def _is_being_written(path: str) -> bool:

@@ -14,11 +14,11 @@ from contextlib import suppress
 from pathlib import Path
 
 from farmd.sync.changes import is_within, parent_of
+from farmd.uploads.names import is_reachable
 from farmd.uploads.records import MissingFiles
 from farmd.uploads.syncthing import Syncthing, fingerprint
 
 _SHOWN_PLACES = 3
-_MOST_FAILURES = 1000
 
 
 class FolderIndex:
@@ -55,10 +55,16 @@ class FolderIndex:
                     known[f"{directory}/{entry['name']}"] = [fingerprint(entry["size"], entry["modTime"])]
         return [name for name in names if known.get(name) != list(self._fingerprints([name]))]
 
-    def failed_names(self) -> list[str]:
-        """Return names that Syncthing could not read or write."""
-        failures = self._syncthing.get("folder/errors", perpage=_MOST_FAILURES)["errors"] or ()
-        return [failure["path"] for failure in failures]
+    def failures(self) -> dict[str, str]:
+        """Return the reasons why Syncthing cannot read or write files, by name."""
+        return self._syncthing.failures()
+
+    def may_fetch(self, name: str) -> bool:
+        """Return whether Syncthing may have begun to fetch the file `name`: it lacks it, or that is deleted by now."""
+        with suppress(OSError):  # The index does not have that name.
+            records = self._syncthing.get("db/file", file=name)
+            return bool(records["global"]["deleted"] or records["local"]["version"] != records["global"]["version"])
+        return False
 
     def is_outdated(self, name: str) -> bool:
         """Return whether a peer has changed or deleted the file `name`, and this node's is as the index has it."""
@@ -99,7 +105,7 @@ class FolderIndex:
         return MissingFiles(max(0, len(missing) - status["needFiles"]), status["globalFiles"], main_places(missing))
 
     def _list_disk(self) -> tuple[set[str], set[str]]:
-        """Return the names of all files and links, and those of the directories that the owner may not read."""
+        """Return the names of all files and links, and those of the directories that cannot be read."""
         names, unreadable, left = set(), set(), [""]
         while left:
             folder = left.pop()
@@ -107,10 +113,12 @@ class FolderIndex:
                 with os.scandir(f"{self._root}/{folder}") as entries:
                     for entry in entries:
                         name = f"{folder}/{entry.name}" if folder else entry.name
-                        if entry.is_dir(follow_symlinks=False):
+                        if not entry.is_dir(follow_symlinks=False):
+                            names.add(name)
+                        elif is_reachable(self._root, name):
                             left.append(name)
                         else:
-                            names.add(name)
+                            unreadable.add(name)
             except (FileNotFoundError, NotADirectoryError):
                 continue
             except PermissionError:  # Syncthing deletes nothing there either.

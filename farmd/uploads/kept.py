@@ -13,28 +13,45 @@ import re
 import shutil
 import stat
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path, PurePath
 
 from farmd.base.errors import reason
 from farmd.model.upload_folders import KEPT_DAYS, KeptFile, KeptFilesData, UndeletedData
-from farmd.uploads.names import TEMPORARY_PREFIX
+from farmd.sync import trees
+from farmd.uploads.names import CONFLICT_MARK, TEMPORARY_PREFIX
 
 KEPT, CONFLICTS = Path("kept"), Path("conflicts")
+MOST_VERSIONS = 100
 _PAGE = 20_000
 _TIME = "%Y%m%d-%H%M%S"
-_VERSION = re.compile(r"(.*)~(\d{8}-\d{6})(\.[^./]*)?", re.DOTALL)
+_TAGGED = re.compile(r"(.*)~(\d{8}-\d{6})", re.DOTALL)
+_LOSER_TAG = re.compile(rf"{re.escape(CONFLICT_MARK)}(\d{{8}}-\d{{6}}-[A-Z2-7]{{0,7}}|\d{{19}})(?=(\.[^./]*)?\Z)")
+"""As Syncthing writes it, or `apps.upload_links`."""
 _LONG_VERSION = re.compile(r"~(\d{8}-\d{6})/(.*)", re.DOTALL)
 _LONGEST_NAME_BYTES = 255 - len("~20270101-120000")
 _MOST_FAILURES = 5
 
 
+def has_lost_conflict(root: Path, name: str) -> bool:
+    """Return whether `name` is named like the loser of a conflict, and its winner is in the upload folder `root`."""
+    winner, count = _LOSER_TAG.subn("", name)
+    return count > 0 and os.path.lexists(root / winner)
+
+
 def set_conflict_aside(root: Path, name: str) -> None:
     """Move the loser of a conflict, `name`, out of the upload folder `root`, where a web server could serve it."""
-    with suppress(OSError):  # Syncthing ignores it meanwhile, and the next start tries again.
-        (CONFLICTS / name).parent.mkdir(parents=True, exist_ok=True)
-        shutil.move(root / name, CONFLICTS / name)
+    with suppress(OSError):  # Syncthing ignores it meanwhile, and the agent tries again.
+        place = CONFLICTS / name
+        _move(root / name, CONFLICTS / f"~{time.time_ns()}" / name if os.path.lexists(place) else place)
+
+
+def _move(file: Path, place: Path) -> None:
+    for folder in reversed(place.parents):  # With `parents=True`, a deep path would exhaust Python's stack.
+        folder.mkdir(exist_ok=True)
+    shutil.move(file, place)
 
 
 def is_too_long(name: str) -> bool:
@@ -44,9 +61,7 @@ def is_too_long(name: str) -> bool:
 
 def keep_version(root: Path, name: str, now_s: float) -> None:
     """Move the file `name` out of the upload folder `root`, as its version of `now_s`. Raises OSError."""
-    version = _version_path(name, int(now_s))
-    version.parent.mkdir(parents=True, exist_ok=True)
-    shutil.move(root / name, version)
+    _move(root / name, _version_path(name, int(now_s)))
 
 
 def conflict_names() -> list[str]:
@@ -55,12 +70,19 @@ def conflict_names() -> list[str]:
 
 
 def delete_expired(now_s: float) -> None:
-    """Delete the versions that were set aside more than `KEPT_DAYS` before `now_s`, and the folders left empty."""
+    """Delete the versions that were set aside more than `KEPT_DAYS` before `now_s`, and the folders left empty.
+
+    Of each file, only the newest `MOST_VERSIONS` stay.
+    """
+    times_s = defaultdict(list)
     for name, kept_at_s in _versions():
-        if now_s - kept_at_s > KEPT_DAYS * 86400:
-            with suppress(OSError):
-                (path := _version_path(name, kept_at_s)).unlink()
-                os.removedirs(path.parent)
+        times_s[name].append(kept_at_s)
+    for name, own_times_s in times_s.items():
+        for newer_count, kept_at_s in enumerate(sorted(own_times_s, reverse=True)):
+            if newer_count >= MOST_VERSIONS or now_s - kept_at_s > KEPT_DAYS * 86400:
+                with suppress(OSError):
+                    (path := _version_path(name, kept_at_s)).unlink()
+                    os.removedirs(path.parent)
 
 
 def list_kept(root: Path, since_s: float, below: str, after: str) -> KeptFilesData:
@@ -117,11 +139,12 @@ def _size_and_time(path: Path) -> tuple[int, int] | None:
 def _versions() -> Iterator[tuple[str, int]]:
     """Yield the original name of each kept version, with the time when it was set aside."""
     for kept_name in _files_in(KEPT):
+        stem, suffix = _split_suffix(kept_name)
         with suppress(ValueError):
             if (match := _LONG_VERSION.fullmatch(kept_name)) and is_too_long(match[2]):
                 yield match[2], calendar.timegm(time.strptime(match[1], _TIME))
-            elif match := _VERSION.fullmatch(kept_name):
-                yield match[1] + (match[3] or ""), calendar.timegm(time.strptime(match[2], _TIME))
+            elif match := _TAGGED.fullmatch(stem):
+                yield match[1] + suffix, calendar.timegm(time.strptime(match[2], _TIME))
 
 
 def _version_path(name: str, kept_at_s: int) -> Path:
@@ -129,13 +152,20 @@ def _version_path(name: str, kept_at_s: int) -> Path:
     kept_at = time.strftime(_TIME, time.gmtime(kept_at_s))
     if is_too_long(name):
         return KEPT / f"~{kept_at}" / name
+    stem, suffix = _split_suffix(name)
+    return KEPT / f"{stem}~{kept_at}{suffix}"
+
+
+def _split_suffix(name: str) -> tuple[str, str]:
+    """Split `name` before the last dot of its last part, as Syncthing does: also if that is the first character."""
     base = os.path.basename(name)
     suffix = base[base.rindex(".") :] if "." in base else ""
-    return KEPT / f"{name.removesuffix(suffix)}~{kept_at}{suffix}"
+    return name.removesuffix(suffix), suffix
 
 
 def _files_in(top: Path) -> Iterator[str]:
     """Yield the names of all files below the folder `top`, which may be missing."""
-    for folder, _, files in os.walk(top):
-        for file in files:
-            yield os.path.join(folder, file).removeprefix(f"{top}/")
+    # `os.walk` of Python 3.11 would exhaust the stack in a deep tree.
+    for name, entry in trees.walk(top, "", enters=lambda name: os.access(f"{top}/{name}", os.R_OK)):
+        if not entry.is_dir(follow_symlinks=False):
+            yield name

@@ -1,11 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The names in an upload folder that are no uploads, and the files by which a database gives itself away."""
+"""The names that an upload cannot have, and the files by which a database gives itself away."""
 
 from __future__ import annotations
 
+import hashlib
 import os
+import unicodedata
 from collections import deque
 from contextlib import suppress
+from enum import StrEnum
 from itertools import islice
 from pathlib import Path
 
@@ -24,11 +27,63 @@ OWN_PATTERNS = (f"/{MARKER}", f"/{IGNORE_FILE}", f"/{KEPT_FOLDER}", "/lost+found
 NEVER_SERVED = (f"/{MARKER}", f"/{IGNORE_FILE}", f"/{KEPT_FOLDER}", f"/{TEMPORARY_PREFIX}", CONFLICT_MARK)
 """The proxy answers 404 for a path that contains one of these."""
 
+_RESERVED_AT_TOP = (".stversions", KEPT_FOLDER, "lost+found")
+_TEMPORARY_PREFIXES = (TEMPORARY_PREFIX, "~syncthing~")
+"""Syncthing takes the prefix of its Windows version for its own, too."""
+_LONGEST_TEMPORARY_BYTES = 160
+_LONGEST_PATH_BYTES = 4095
+"""Linux takes no more. A container may have made a longer path, because its own way to the folder is shorter."""
+_MOST_LEVELS = 100
+"""For each directory, Syncthing looks at all above it. A thousand levels keep a peer busy for over a minute."""
+
 _DATABASE_FILES = ("PG_VERSION", "ibdata1", "aria_log_control", "WiredTiger.wt", "dump.rdb", "appendonly.aof")
 _SQLITE_SUFFIXES = (".db", ".db3", ".sqlite", ".sqlite3")
 _SQLITE_HEADER = b"SQLite format 3\0"
 _DEEPEST = 2
 _MOST_ENTRIES = 20_000
+
+
+class NameFault(StrEnum):
+    """Why Syncthing does not send a file."""
+
+    NOT_UTF8 = "not-utf8"
+    DECOMPOSED = "decomposed"
+    RESERVED = "reserved"
+    TOO_LONG = "too-long"
+
+
+def name_fault(root: Path, name: str) -> NameFault | None:
+    """Return why Syncthing does not send `name` in the upload folder `root`. The directories above are not judged."""
+    base = name.rpartition("/")[2]
+    if name in _RESERVED_AT_TOP or base.startswith(_TEMPORARY_PREFIXES) or CONFLICT_MARK in base:
+        return NameFault.RESERVED
+    if not is_reachable(root, name):
+        return NameFault.TOO_LONG
+    if not is_composed_utf8(base):
+        return NameFault.DECOMPOSED if _is_utf8(base) else NameFault.NOT_UTF8
+    return None
+
+
+def is_composed_utf8(name: str) -> bool:
+    """Return whether Syncthing's protocol can carry `name`. A Mac may write "é" as a letter and an accent."""
+    return name.isascii() or (_is_utf8(name) and unicodedata.is_normalized("NFC", name))
+
+
+def _is_utf8(name: str) -> bool:
+    return not any("\ud800" <= character <= "\udfff" for character in name)
+
+
+def is_reachable(root: Path, name: str) -> bool:
+    """Return whether the path of `name` in the upload folder `root` is neither too long nor too deep."""
+    return name.count("/") < _MOST_LEVELS and len(os.fsencode(f"{root}/{name}")) <= _LONGEST_PATH_BYTES
+
+
+def temporary_name(name: str) -> str:
+    """Return the name under which Syncthing writes the file `name` while it fetches it."""
+    folder, base = os.path.split(name)
+    if len(os.fsencode(f"{TEMPORARY_PREFIX}{base}.tmp")) > _LONGEST_TEMPORARY_BYTES:
+        base = hashlib.sha256(os.fsencode(base)).hexdigest()
+    return os.path.join(folder, f"{TEMPORARY_PREFIX}{base}.tmp")
 
 
 def find_database(folder: Path) -> str:

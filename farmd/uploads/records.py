@@ -10,6 +10,7 @@ from enum import StrEnum
 from pathlib import Path
 
 from farmd.base.net.codec import to_json
+from farmd.uploads.names import NameFault
 
 HOMES = Path("/var/lib/farm-uploads")
 """Has a folder for each agent. farmd's own state is hidden from the unit."""
@@ -140,11 +141,14 @@ class CopyStatus:
     files: int = 0
     lacking: int = 0
     lacking_since_s: float | None = None
-    """Since when this node has lacked something that a connected peer has."""
+    """Since when this node has lacked something that a connected peer has, and that no name keeps out."""
     unavailable: list[str] = field(default_factory=list)
     """Some of the lacking files that no connected peer has."""
     failures: list[str] = field(default_factory=list)
     """Some of the files that Syncthing cannot read or write, each with the reason."""
+    unsent: dict[str, NameFault] = field(default_factory=dict)
+    """Some of the files and directories that stay on this node because of their names."""
+    unsent_count: int = 0
     long_open: list[str] = field(default_factory=list)
     """Some of the files that a program has had open for writing for minutes."""
     conflicts: int = 0

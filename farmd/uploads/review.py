@@ -11,6 +11,8 @@ from farmd.base.terminal import printable_line
 from farmd.config.upload_folders import STACK_UPLOADS, UploadFolder
 from farmd.findings.catalogue import upload_folders as findings
 from farmd.findings.finding import Finding
+from farmd.sync.changes import readable
+from farmd.uploads.names import NameFault
 from farmd.uploads.records import LEAST_FREE_PERCENT, AgentState, CopyReport, CopyStatus, unit_of
 
 _HALTS = {
@@ -19,6 +21,12 @@ _HALTS = {
     AgentState.UNMOUNTED: findings.UPLOADS_UNMOUNTED,
     AgentState.DATABASE: findings.UPLOADS_HOLD_DATABASE,
     AgentState.FAILED: findings.UPLOADS_HALTED,
+}
+_FAULTS = {
+    NameFault.NOT_UTF8: "no UTF-8",
+    NameFault.DECOMPOSED: "decomposed Unicode, as from a Mac",
+    NameFault.RESERVED: "reserved for Syncthing",
+    NameFault.TOO_LONG: "a path of over 100 levels or 4095 bytes",
 }
 
 
@@ -48,7 +56,12 @@ def troubles(
         free = in_bytes(own.free_bytes)
         yield findings.UPLOADS_DISK_FULL(**about, cause=free, least=LEAST_FREE_PERCENT, kept_in=own.kept_in)
     elif own.failures and own.owner:
-        yield findings.UPLOAD_FILES_FAIL(**about, cause=_names(own.failures[:2]), user=own.owner.user)
+        yield findings.UPLOAD_FILES_FAIL(
+            **about, cause=_names([_shortened(failure) for failure in own.failures[:2]]), user=own.owner.user
+        )
+    if own.unsent:
+        names = [f"{readable(name)[-200:]} ({_FAULTS[fault]})" for name, fault in own.unsent.items()]
+        yield findings.UPLOAD_NAMES_UNSENT(**about, count=own.unsent_count, cause=", ".join(names))
     for node, peer in peers.items() if own.state is AgentState.RUNNING else ():
         index = own.peers.get(peer.device) if peer else None
         if peer and peer.state is AgentState.RUNNING and not (index and index.is_connected):
@@ -66,3 +79,8 @@ def troubles(
 def _names(names: Sequence[str]) -> str:
     """Return some of the `names`, which visitors have chosen, as harmless text."""
     return printable_line(some_of([name[:200] for name in names], 3))
+
+
+def _shortened(failure: str) -> str:
+    """Return the beginning of `failure`, which has the name, and its end, which has the reason."""
+    return failure if len(failure) <= 200 else f"{failure[:80]} ... {failure[-115:]}"

@@ -30,12 +30,16 @@ from farmd.model.network.rules import at_port
 from farmd.uploads.records import LEAST_FREE_PERCENT, AgentSettings
 
 PROGRAM = "syncthing"
-MOST_VERSIONS = 100
+TOO_LONG = "file name too long"
+"""The end of a failure's reason."""
 _CALL_S = 30.0
 _STOP_S = 20.0
 _NO_DEVICE = "B" * 51 + "A"
 """A device ID that nobody has. That device lacks every file."""
 _FILES_A_PAGE = 20_000
+_BYTES_A_SCAN = 300_000
+"""Syncthing takes a request of 1 MB, and a byte of a name may need three in it."""
+_MOST_FAILURES = 1000
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _JOURNALS = (".log", "-wal")
 _GET_FLAGS, _SET_FLAGS, _SYNC_FLAG = 0x80086601, 0x40086602, 0x8
@@ -48,7 +52,8 @@ _CONFIG = """\
     {members}
     <minDiskFree unit="%">{least_free}</minDiskFree>
     <versioning type="simple">
-      <param key="keep" val="{most_versions}"/>
+      <!-- farmd counts the versions. Syncthing would take those of all pictures for those of a file "*.jpg". -->
+      <param key="keep" val="2000000000"/>
       <!-- Version 1.19 would go by the time of a file's last change. farmd goes by when it was set aside. -->
       <cleanupIntervalS>0</cleanupIntervalS>
       <!-- The folder above this process's working directory may be closed to its user. -->
@@ -82,6 +87,8 @@ _CONFIG = """\
     <announceLANAddresses>false</announceLANAddresses>
     <reconnectionIntervalS>5</reconnectionIntervalS>
     <progressUpdateIntervalS>-1</progressUpdateIntervalS>
+    <!-- Syncthing would delete an upload that is named like its temporary files. -->
+    <keepTemporariesH>2000000</keepTemporariesH>
     <setLowPriority>false</setLowPriority>
     <minHomeDiskFree unit="MB">50</minHomeDiskFree>
   </options>
@@ -111,7 +118,6 @@ def config_text(settings: AgentSettings, folder: Path, api_socket: Path, api_key
         kind="sendreceive" if is_sending else "receiveonly",
         members="".join(f'<device id="{peer.device}"/>' for peer in settings.peers.values()),
         least_free=LEAST_FREE_PERCENT,
-        most_versions=MOST_VERSIONS,
         devices="\n  ".join(devices),
         socket=api_socket,
         api_key=api_key,
@@ -224,6 +230,11 @@ class Syncthing:
             if len(entries) < _FILES_A_PAGE:
                 return
 
+    def failures(self) -> dict[str, str]:
+        """Return the reasons why Syncthing cannot read or write files, by name; of very many, only the first."""
+        failures = self.get("folder/errors", perpage=_MOST_FAILURES)["errors"] or ()
+        return {failure["path"]: failure["error"].strip() for failure in failures}
+
     def last_mode(self, name: str) -> int | None:
         """Return the permissions that the directory `name` has had before its deletion; None if they are not known."""
         with suppress(OSError, KeyError, ValueError):
@@ -232,11 +243,13 @@ class Syncthing:
 
     def scan(self, names: Sequence[str]) -> None:
         """Have Syncthing look at these `names` in the folder, and wait for that. The name "" is the whole folder."""
-        self._call("POST", "db/scan", [("sub", os.fsencode(name)) for name in names], None)
+        count = _BYTES_A_SCAN // max(len(os.fsencode(f"&sub={name}")) for name in names)
+        for start in range(0, len(names), count):
+            self._call("POST", "db/scan", [("sub", name) for name in names[start : start + count]], None)
 
     def _call(self, method: str, path: str, query: Sequence[tuple[str, object]], timeout_s: float | None) -> bytes:
         """Send one request about the folder, and return the body of its answer."""
-        target = f"/rest/{path}?{urlencode([('folder', self._settings.share), *query])}"
+        target = f"/rest/{path}?{urlencode([('folder', self._settings.share), *query], errors='surrogateescape')}"
         with closing(UnixHttpConnection(str(self._socket), timeout_s)) as connection:
             try:
                 connection.request(method, target, headers={"X-API-Key": self._api_key_file.read_text()})

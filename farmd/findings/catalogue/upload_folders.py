@@ -69,9 +69,20 @@ UPLOADS_DISK_FULL = error(
 UPLOAD_FILES_FAIL = warning(
     "uploads-files-fail",
     "{me} cannot exchange some files in {path}: {cause}",
-    "If permission is denied, run `chown -R {user} {path}`. A name must be UTF-8 in its composed form",
+    "If permission is denied, run `chown -R {user} {path}`. If a name is too long, or a file on one node and a "
+    "directory on another, rename or delete it on the node that has it",
     runbook=_PAGE,
     after_s=20,
+)
+UPLOAD_NAMES_UNSENT = warning(
+    "uploads-name-unsent",
+    "only {me} has {count} of the uploads in {path}, because Syncthing sends no such name: {cause}",
+    "Rename them on {me}, also where the application records them, or delete them. Have the application choose the "
+    "names of new uploads, or bring them into Unicode's form NFC",
+    runbook=_PAGE,
+    logged_as="uploads.name_unsent",
+    after_s=10,
+    varying=("cause", "count"),
 )
 UPLOADS_ELSEWHERE = warning(
     "uploads-elsewhere",

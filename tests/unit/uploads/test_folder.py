@@ -13,9 +13,11 @@ import pytest
 
 from farmd.uploads import announcer as announcing
 from farmd.uploads import deletions
-from farmd.uploads.announcer import ChangeAnnouncer, FolderReplaced, ignore_text
+from farmd.uploads.announcer import ChangeAnnouncer, FolderReplaced
 from farmd.uploads.deletions import DeletionGuard, RecentDeletions
 from farmd.uploads.folder import forget, prepare
+from farmd.uploads.ignore_file import ignore_text
+from farmd.uploads.names import NameFault
 from farmd.uploads.records import AgentSettings, AgentState, FolderOwner, Halted
 
 
@@ -214,4 +216,40 @@ def test_the_loser_of_a_conflict_leaves_the_folder(scans, media, folder):
 
 
 def test_no_name_of_a_visitor_becomes_a_directive():
-    assert ignore_text(["a\n#include [x]{*}\\ "]).splitlines()[-1] == "/a??include??x??????"
+    assert ignore_text(["a\n#include [x]{*}\\ "]).split("\n")[-2] == "/a[\t-\v]#include \\[x\\]\\{\\*\\}\\\\[ ]"
+
+
+@pytest.mark.parametrize(
+    ("name", "reported", "fault"),
+    [
+        ("a/cafe\u0301.jpg", "", NameFault.DECOMPOSED),
+        ("a/caf\udce9/b.jpg", "a/caf\udce9", NameFault.NOT_UTF8),
+        ("a/~syncthing~b.jpg", "", NameFault.RESERVED),
+        ("a/.syncthing.b", "", NameFault.RESERVED),
+        (".stversions/b", ".stversions", NameFault.RESERVED),
+        (".stfolder/b", "", NameFault.RESERVED),
+        ("lost+found", "", NameFault.RESERVED),
+        ("b.sync-conflict-20270101-120000-ABCDEFG.jpg", "", NameFault.RESERVED),
+    ],
+)
+def test_a_name_that_is_not_sent_is_known_at_once_after_a_start_and_until_it_goes(
+    scans, media, folder, monkeypatch, name, reported, fault
+):
+    def faults():
+        monkeypatch.setattr(scans.announcer.unsent, "_next_review_s", 0)
+        scans.during(0)
+        return scans.announcer.unsent.faults
+
+    (media / name).parent.mkdir(parents=True, exist_ok=True)
+    (media / name).touch()
+    assert faults() == Scans(folder).announcer.unsent.faults == {reported or name: fault}
+    (media / (reported or name)).rename(media / "plain")
+    assert faults() == {}
+
+
+def test_an_upload_in_the_place_of_the_ignore_file_is_kept_and_all_is_scanned_again(scans, media):
+    (media / "upload").write_text("*")
+    (media / "upload").rename(media / ".stignore")
+    assert "" in scans.during(0.5)
+    assert "\n*\n" not in (media / ".stignore").read_text()
+    assert [path.read_text() for path in media.glob(".syncthing.*")] == ["*"]

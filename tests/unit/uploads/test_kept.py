@@ -32,6 +32,7 @@ def keep(name):
         ("a.d/plain", f"a.d/plain~{NOON}"),
         (".htaccess", f"~{NOON}.htaccess"),
         (f"x~{ONE}.jpg", f"x~{ONE}~{NOON}.jpg"),
+        (f"x.y~{ONE}", f"x~{NOON}.y~{ONE}"),
     ],
 )
 def test_a_version_comes_back_under_its_name(media, name, version):
@@ -69,6 +70,15 @@ def test_a_version_ends_by_when_it_was_set_aside(media):
     keep(f"b~{ONE}")
     kept.delete_expired(NOON_S + KEPT_DAYS * 86400 + 1)
     assert [path.name for path in Path("kept").iterdir()] == [f"b~{ONE}"]
+
+
+def test_each_file_keeps_its_newest_versions(media):
+    for minute in range(kept.MOST_VERSIONS + 1):
+        keep(f"a~20270101-{12 + minute // 60}{minute % 60:02}00.jpg")
+    keep(f"*~{NOON}.jpg")
+    kept.delete_expired(NOON_S)
+    oldest = {file["name"]: file["kept_at"] for file in kept.list_kept(media, 0, "", "")["files"]}
+    assert oldest == {"*.jpg": NOON_S, "a.jpg": NOON_S + 60}
 
 
 def test_the_node_with_the_oldest_version_restores_it():
