@@ -79,7 +79,7 @@ SUBJECTS = {
     "farmd/apps": "servers/application* servers/upload_application servers/leaving servers/removals",
     "farmd/compose": "servers/compose* servers/upload_stack",
     "farmd/libvirt": "servers/libvirt*",
-    "farmd/uploads": "lab/upload_deletions servers/upload* servers/wordpress",
+    "farmd/uploads": "lab/upload_* servers/upload* servers/wordpress",
     "farmd/checks": f"{_MODULES} lab/floating lab/keepalived",
     "farmd/mirror": f"{_DATABASES} mirror/* sim/mirror/* sim/joint/*",
     "farmd/_mirrorfs.pyi": "",
