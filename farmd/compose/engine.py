@@ -27,7 +27,8 @@ STACK_LABEL = "farmd.stack"
 """On farmd's containers and networks: the name of their module."""
 DISPOSABLE_LABEL = "farmd.disposable"
 """On farmd's containers: a JSON list of the paths in them whose data may be lost."""
-_ONE_OFF_LABEL = "com.docker.compose.oneoff"
+ONE_OFF_LABEL = "com.docker.compose.oneoff"
+_NUMBER_LABEL = "com.docker.compose.container-number"
 _PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/snap/bin"
 _SOCKETS = {"docker": "/run/docker.sock", "podman": "/run/podman/podman.sock"}
 _UNITS = {"docker": "docker.service", "podman": "podman.socket"}
@@ -164,7 +165,7 @@ class ContainerEngine:
         with closing(UnixHttpConnection(_SOCKETS[self.name], timeout_s)) as connection:
             try:
                 self._connect(connection)
-                connection.request(method, f"{path}?{urlencode(query)}", body, headers if body else {})
+                connection.request(method, f"{path}?{urlencode(query, doseq=True)}", body, headers if body else {})
                 answer = connection.getresponse()
                 if answer.status >= http.client.BAD_REQUEST:
                     raise EngineError(answer.status, _message(answer.read()))
@@ -190,9 +191,13 @@ def split_image_name(name: str) -> tuple[str, str]:
 
 
 def service_of(container: Described) -> str:
-    """Return the Compose service of `container`; "" for one that `compose run` has made."""
+    """Return the Compose service of `container`; "" for one that `compose run` or `docker run` has made.
+
+    An image that Compose has built gives each of its containers the labels of project and service.
+    """
     labels = container["Config"]["Labels"]
-    return "" if labels.get(_ONE_OFF_LABEL) == "True" else str(labels.get(SERVICE_LABEL, ""))
+    is_composed = _NUMBER_LABEL in labels and labels.get(ONE_OFF_LABEL) != "True"
+    return str(labels.get(SERVICE_LABEL, "")) if is_composed else ""
 
 
 def is_farmds(container: Described) -> bool:

@@ -16,7 +16,16 @@ from datetime import datetime
 from posixpath import dirname
 
 from farmd.base.clock import utc_text
-from farmd.compose.engine import DISPOSABLE_LABEL, ContainerEngine, Described, EngineError, name_of
+from farmd.compose.engine import (
+    DISPOSABLE_LABEL,
+    ONE_OFF_LABEL,
+    PROJECT_LABEL,
+    STACK_LABEL,
+    ContainerEngine,
+    Described,
+    EngineError,
+    name_of,
+)
 from farmd.config import stacks
 
 SETTINGS = "/etc"
@@ -84,7 +93,9 @@ def _keep_layer(engine: ContainerEngine, name: str, container: Described, spared
     except EngineError:  # The container is gone, or the engine has lost its layer.
         return ""
     tag = f"{name_of(container)[:100]}-{re.sub('[-:]', '', utc_text(timespec='seconds'))}"
-    query = {"container": container["Id"], "repo": stacks.kept_repository(name), "tag": tag}
+    # A container that a person runs from the image must not count as one of the stack.
+    changes = [f"LABEL {PROJECT_LABEL}=-", f"LABEL {STACK_LABEL}=-", f"LABEL {ONE_OFF_LABEL}=True"]
+    query = {"container": container["Id"], "repo": stacks.kept_repository(name), "tag": tag, "changes": changes}
     with engine.stream("/commit", "POST", query, body=b"{}") as answer:
         answer.read()
     return f"{stacks.kept_repository(name)}:{tag}"

@@ -84,6 +84,7 @@ def test_it_keeps_its_names_and_all_its_data_through_a_power_cut(lab):
     assert all(place in text for place in ("the volume letters", "/usr/local/parcels", "archive:/notes"))
     stacks.healthy(lab)
     assert (containers(lab, "node1"), "3\n" in kept_notes(lab, "node1")) == (before, True)
+    sh(lab, "node1", "docker run --rm live-web sleep 2")
     assert "live_default" in sh(lab, "node1", "docker network ls").split()
     inside(lab, "node1", "echo 4 >/state/four; touch /state/slow; sync", "shop-database")
 

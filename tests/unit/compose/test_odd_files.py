@@ -54,6 +54,7 @@ class Project:
         labels = {
             "project": project,
             "service": service,
+            "container-number": "1",
             "project.working_dir": str(self.folder),
             "project.config_files": ",".join(str(self.folder / file) for file in files),
             **{f"project.{key}": value for key, value in labels.items()},
