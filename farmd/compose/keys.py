@@ -146,18 +146,8 @@ _REFUSED = {
     },
 }
 _UNKNOWN = "which this farmd does not know: leave it out, or upgrade farmd"
-_NOT_IN_FILE = "which the other nodes would lack: add that container as a service, and name the service"
-_KNOWN_VALUES = {
-    "services.volumes.type": (
-        r"bind|tmpfs|volume",
-        "whose files farmd cannot give to the other nodes: use a volume, a bind mount or a tmpfs",
-    ),
-    "services.ipc": (r"(?!container:).*", _NOT_IN_FILE),
-    "services.pid": (r"(?!container:).*", _NOT_IN_FILE),
-    "services.volumes_from": (r"(?!container:).*", _NOT_IN_FILE),
-}
-"""For keys of which farmd takes only some values: those, and why it refuses another, with the way out."""
-
+_MOUNT_TYPES = ("bind", "tmpfs", "volume")
+_OTHER_MOUNT = "whose files farmd cannot give to the other nodes: use a volume, a bind mount or a tmpfs"
 _HARMLESS_FILES = ("/etc/localtime", "/etc/timezone")
 
 
@@ -177,17 +167,15 @@ class _Setting:
 
 
 def unknown_keys(stack: Stack) -> list[str]:
-    """Return a sentence with the way out for each key or value of `stack` that farmd refuses or does not know."""
+    """Return a sentence with the way out for each key or mount type of `stack` that farmd refuses or does not know."""
     top_keys = [key for key in stack.config if not key.startswith("x-")]
     sentences = [f"the file has `{key}`, {_UNKNOWN}" for key in top_keys if _kind("", key) is KeyKind.UNKNOWN]
     for service in stack.services:
         for owner, setting in _settings_of(stack, service):
             if setting.kind in (KeyKind.REFUSED, KeyKind.UNKNOWN):
                 sentences.append(f"{owner} has `{setting.written}`, {_REFUSED.get(setting.path, _UNKNOWN)}")
-            elif setting.path in _KNOWN_VALUES:
-                pattern, way_out = _KNOWN_VALUES[setting.path]
-                others = [word for word in setting.words if not re.fullmatch(pattern, word)]
-                sentences += [f"{owner} has `{setting.written}: {word}`, {way_out}" for word in others]
+            elif setting.path == "services.volumes.type" and setting.value not in _MOUNT_TYPES:
+                sentences.append(f"{owner} has `{setting.written}: {setting.value}`, {_OTHER_MOUNT}")
     return list(dict.fromkeys(sentences))
 
 
@@ -262,10 +250,12 @@ def _is_harmless_bind(stack: Stack, source: str, *, is_written: bool) -> bool:
         return source in _HARMLESS_FILES and not is_written
     if not is_written:
         return True
-    # The container could put a link in the place of an inner mount, or change the Compose file that a removal starts.
+    # The container could change a file from which a removal starts the plain Compose.
+    if any(PurePath(stack.folder, name).is_relative_to(source) for name in (".env", *stack.read_files)):
+        return False
+    # It could put a link in the place of an inner mount.
     bound = {mount["source"] for name in stack.images for mount in stack.mounts(name) if mount["type"] == "bind"}
-    inner = {*bound, *stack.given_paths(), f"{stack.folder}/compose.yaml"}
-    return not any(PurePath(source) in PurePath(path).parents for path in inner)
+    return not any(PurePath(source) in PurePath(path).parents for path in (*bound, *stack.given_paths()))
 
 
 def _settings_of(stack: Stack, service: str) -> Iterator[tuple[str, _Setting]]:

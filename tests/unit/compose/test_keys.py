@@ -108,6 +108,8 @@ GRANTING = [
     ("volumes: ['./in:/in:rshared']", "", "`volumes.bind.propagation`"),
     ("volumes: ['/run/docker.sock:/s:ro']", "", "the mount of /run/docker.sock"),
     ("volumes: ['/etc/localtime:/etc/localtime']", "", "the mount of /etc/localtime"),
+    ("volumes_from: ['container:old']", "", "`volumes_from`"),
+    ("volumes: ['./.env:/app/.env']", "", "/.env"),
     ("volumes: ['.:/app']", "", "the mount of "),
     ("volumes: ['./a:/a', './a/b:/b:ro']", "", "the mount of "),
     ("volumes: [{type: volume, source: rows, target: /r, volume: {subpath: a}}]", "volumes: {rows: }", "volume rows"),
@@ -131,8 +133,6 @@ def test_what_gives_a_container_something_of_its_node_runs_but_is_not_harmless(p
         ("secrets: [key]", "secrets: {key: {external: true}}", "the secret key has `external`"),
         ("configs: [site]", "configs: {site: {file: ./a, template_driver: golang}}", "`template_driver`"),
         ("volumes: [{type: npipe, source: a, target: /a}]", "", "`volumes.type: npipe`"),
-        ("volumes_from: ['container:old']", "", "`volumes_from: container:old`"),
-        ("pid: 'container:old'", "", "`pid: container:old`"),
         ("credential_spec: {file: a.json}", "", "`credential_spec`"),
     ],
 )
