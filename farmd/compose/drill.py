@@ -204,8 +204,9 @@ class _DrillRunner(StackRunner):
         """Run Compose with `words`, and return the cause of its failure, or "". One that is left is killed with us."""
         argv = [*self._engine.compose_argv, f"--file={self._file}", *words]
         errors = self._drill.scratch / _STARTING
+        environment = self._stack.variables | self._engine.environment
         with errors.open("w") as output:
-            compose = subprocess.Popen(argv, env=self._engine.environment, stdout=output, stderr=output)
+            compose = subprocess.Popen(argv, env=environment, stdout=output, stderr=output)
         while compose.poll() is None:
             self._pause()
         failure = compose_failure(errors.read_text(errors="replace")) if compose.returncode else ""

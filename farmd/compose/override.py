@@ -15,6 +15,8 @@ from farmd.config import stacks
 from farmd.config.upload_folders import STACK_UPLOADS
 
 HTTP_PORT = 80
+_OWN_BRIDGE = "farmd-bridge"
+"""The network in place of the engine's default one, which no fence knows."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,14 +27,36 @@ class _Replacing:
 
 
 def config_text(stack: Stack) -> str:
-    """Return the configuration of `stack` as Compose has printed it, but for the keys of its networks."""
+    """Return the configuration of `stack` as Compose has printed it, in a form that it reads again on any node."""
 
     def with_keys(table: Mapping[str, Any]) -> dict[str, Any]:
         networks = {_network_key(stack, network): value for network, value in table.get("networks", {}).items()}
         return {**table, "networks": networks} if networks else dict(table)
 
-    services = {name: with_keys(service) for name, service in stack.config["services"].items()}
-    return _json({**with_keys(stack.config), "services": services})
+    services = {name: with_keys(_portable(stack, name)) for name in stack.config["services"]}
+    return _json(with_keys({**stack.config, "services": services, "networks": _networks(stack)}))
+
+
+def _portable(stack: Stack, service: str) -> dict[str, Any]:
+    """Return the printed settings of `service` without those that lead out of the printed configuration."""
+    known = stack.config["services"]
+    # Compose has merged these files, whose paths only one node has.
+    settings = {key: value for key, value in known[service].items() if key not in ("env_file", "label_file")}
+    if needs := settings.get("depends_on"):  # An optional one may be in a profile that is off.
+        settings["depends_on"] = {other: need for other, need in needs.items() if other in known}
+    if _needs_own_bridge(stack, service):
+        del settings["network_mode"]
+        settings["networks"] = {_OWN_BRIDGE: None}
+    return settings
+
+
+def _needs_own_bridge(stack: Stack, service: str) -> bool:
+    return stack.is_mirrored and stack.config["services"][service].get("network_mode") in ("bridge", "default")
+
+
+def _networks(stack: Stack) -> dict[str, Any]:
+    needs_bridge = any(_needs_own_bridge(stack, service) for service in stack.config["services"])
+    return {**stack.config.get("networks", {}), **({_OWN_BRIDGE: {}} if needs_bridge else {})}
 
 
 def _network_key(stack: Stack, network: str) -> str:
@@ -49,7 +73,7 @@ def override_text(name: str, stack: Stack, settings: StackSettings) -> str:
     changes: dict[str, Any] = {
         "services": {service: _service_changes(name, stack, settings, service) for service in stack.services}
     }
-    if networks := stack.config.get("networks"):
+    if networks := _networks(stack):
         changes["networks"] = {_network_key(stack, key): _network_changes(name, stack, key) for key in networks}
     for kind in ("secrets", "configs"):
         for key, declared in stack.config.get(kind, {}).items():
@@ -95,7 +119,8 @@ def _network_changes(name: str, stack: Stack, network: str) -> dict[str, object]
     """Return the settings that give `network` to the module `name`. The fence knows it by its interface."""
     options = {"com.docker.network.bridge.name": stacks.bridge(name, network)}
     changes: dict[str, object] = {"driver_opts": options, "labels": {STACK_LABEL: name}}
-    return changes if stack.keeps_names else {"name": f"{stacks.project(name)}_{network}", **changes}
+    keeps_name = stack.keeps_names and network != _OWN_BRIDGE
+    return changes if keeps_name else {"name": f"{stacks.project(name)}_{network}", **changes}
 
 
 def _moved_mounts(name: str, stack: Stack, settings: StackSettings, service: str) -> Iterator[ServiceMount]:

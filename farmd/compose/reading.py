@@ -11,7 +11,7 @@ import re
 import shlex
 import shutil
 import stat
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path, PurePath
@@ -74,10 +74,10 @@ class PlainProject:
         name = [f"--project-name={self.name}"] if self.name else []
         return [*self.engine.compose_argv, *name, *self.options, *words]
 
-    def compose(self, *words: str, timeout_s: float | None = None) -> programs.CommandEnd:
+    def compose(self, *words: str, timeout_s: float | None = None, stdin: bytes = b"") -> programs.CommandEnd:
         """Run Compose with `words` in the folder, and return what it has written."""
         environment = self.engine.environment | {"PWD": str(self.folder)}
-        end = programs.run(self.argv(*words), timeout_s, environment=environment, folder=self.folder)
+        end = programs.run(self.argv(*words), timeout_s, stdin=stdin, environment=environment, folder=self.folder)
         if end.status:
             raise OSError(compose_failure(end.errors))
         return end
@@ -87,6 +87,27 @@ class PlainProject:
         end = self.compose("config", "--format=json", timeout_s=_ASK_S)
         warnings = [text.replace('\\"', '"') for text in _WARNING.findall(end.errors) if "`version`" not in text]
         return json.loads(end.output.replace("$$", "$")), list(dict.fromkeys(warnings))
+
+    def secret_variables(self, config: Mapping[str, Any]) -> dict[str, str]:
+        """Return the variables of which the secrets and configs in the project's `config` are made."""
+        declared = [
+            config[kind][use["source"]]
+            for service in config["services"].values()
+            for kind in ("secrets", "configs")
+            for use in service.get(kind, ())
+        ]
+        names = sorted({item["environment"] for item in declared if "environment" in item})
+        if not names:
+            return {}
+        # Compose prints no secret, but it fills the same variables into an extension of one more file.
+        asked = json.dumps({"x-values": {name: f"${{{name}?put it into .env}}" for name in names}, "services": {}})
+        # `.env` lies beside the first file.
+        folder = (self.folder / self.files[0]).parent if self.files else self.folder
+        words = (f"--project-directory={folder}", "config", "--format=json")
+        asking = replace(self, name=config["name"], files=("-",))
+        output = asking.compose(*words, timeout_s=_ASK_S, stdin=asked.encode()).output
+        values: dict[str, str] = json.loads(output.replace("$$", "$"))["x-values"]
+        return values
 
     def profiles_by_service(self) -> dict[str, list[str]]:
         """Return the profiles of each service that has some."""
@@ -162,6 +183,9 @@ def private_names(stack: Stack) -> set[str]:
     for path in compose_files:
         words = set(re.findall(r"[\w./-]+", path.read_text(errors="replace")))
         needed.update(os.path.normpath(word) for word in words if os.path.isfile(folder / word))
+    # What a link leads to is needed with it, as when `.env` is one.
+    real_paths = [(folder / name).resolve() for name in needed]
+    needed.update(str(path.relative_to(top)) for path in real_paths if path.is_relative_to(top := folder.resolve()))
     return checkout.left_out(folder, needed=needed)
 
 

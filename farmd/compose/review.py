@@ -78,6 +78,9 @@ def warnings(stack: Stack) -> Iterator[str]:
             yield f"the engine chooses the node's port for {some_of(targets)} of {name}, so the VIP does not serve it"
         if not stack.keeps_names and (names := _changed_names(stack, service)):
             yield f"the settings of {name} name {listed(names)}, but a part of a project gets names of its own"
+    for network, declared in stack.config.get("networks", {}).items():
+        if interface := declared.get("driver_opts", {}).get("com.docker.network.bridge.name"):
+            yield f"the fence needs its own name for the bridge of {network}, so no firewall rule for {interface} holds"
     for socket in stack.engine_sockets():
         yield f"containers that the stack starts through {socket} do not fail over, and their data are not mirrored"
 

@@ -231,7 +231,7 @@ class StackRunner:
     def _compose(self, *words: str) -> str:
         """Run Compose with `words`, and return the cause of its failure, or ""."""
         pipe = subprocess.PIPE
-        argv, environment = self._argv(*words), self._engine.environment
+        argv, environment = self._argv(*words), self._stack.variables | self._engine.environment
         with subprocess.Popen(argv, env=environment, stderr=pipe, start_new_session=True) as process:
             try:
                 errors = process.communicate()[1].decode(errors="replace")

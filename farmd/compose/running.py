@@ -48,7 +48,8 @@ def project_in(engine: ContainerEngine, folder: Path, wanted: str = "") -> Plain
     started = replace(usual, files=_paths(newest, _FILES_LABEL), env_files=_paths(newest, _ENV_FILES_LABEL))
     config = started.read_config()[0]
     with suppress(OSError):  # The folder may have no file with a usual name.
-        if usual.read_config()[0] == config:  # Then a later override file counts, as it does for Compose.
+        # Then a later override file counts, as it does for Compose.
+        if usual.read_config()[0] == config and usual.secret_variables(config) == started.secret_variables(config):
             started = usual
     return _with_profiles(started, config, {service_of(item) for item in own if item["State"]["Running"]})
 

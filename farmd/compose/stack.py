@@ -98,6 +98,8 @@ class Stack:
     """The services that had ended in the user's running stack. Their failure is none of the stack's."""
     read_files: list[str] = field(default_factory=list)
     """The files that Compose was told to read."""
+    variables: dict[str, str] = field(default_factory=dict)
+    """Those from which Compose makes secrets and configs at each start. `config` has only their names."""
 
     def project(self, module: str) -> str:
         """Return the Compose project as which `module` runs this release."""
@@ -120,7 +122,8 @@ class Stack:
         declared = [self.config.get(key) for key in ("networks", "volumes", "secrets", "configs")]
         images = {service: image.id for service, image in self.images.items()}
         places = [self.data_binds, self.shares]
-        text = json.dumps([services, declared, images, self.private_ports(), self.files_digest, places], default=str)
+        contents = [self.files_digest, self.variables]
+        text = json.dumps([services, declared, images, self.private_ports(), contents, places], default=str)
         return hashlib.sha256(text.replace(json.dumps(self.folder)[:-1], '"').encode()).hexdigest()
 
     def settings_text(self, service: str) -> str:

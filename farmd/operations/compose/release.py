@@ -83,6 +83,7 @@ def draft_stack(
     with reading_folder(project.folder):
         data_binds = binds.of_kind(binds.writable_binds(config, images, project.folder), BindKind.DATA)
         shares = binds.shares(config, images)
+        variables = project.secret_variables(config)
     return Stack(
         folder=str(project.folder),
         config=config,
@@ -95,6 +96,7 @@ def draft_stack(
         shares=shares,
         uploads=sorted(str(Path(name)) for name in uploads),
         read_files=[*project.files, *project.env_files],
+        variables=variables,
     )
 
 

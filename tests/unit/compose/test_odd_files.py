@@ -15,8 +15,9 @@ from farmd.compose.node_files import StackSettings
 from farmd.compose.stack import StackImage
 from farmd.config import stacks
 from farmd.config.edit import values_of
-from farmd.findings.catalogue.stacks import STACK_UNFIT
+from farmd.findings.catalogue.stacks import COMPOSE_UNREAD, STACK_UNFIT
 from farmd.operations.compose import release
+from tests.raising import raises_kind
 
 VIP = "192.0.2.100"
 DATA = "/srv/farm-compose/shop/data"
@@ -173,6 +174,50 @@ def test_data_below_a_read_only_folder_have_their_mount_point_and_are_seen_there
         ("/s/db", f"{DATA}/project/state/db", True),
     ]
     assert list((tmp_path / "release/project/state/db").iterdir()) == []
+
+
+def test_an_optional_dependency_in_a_profile_that_is_off_is_no_obstacle(project):
+    needs = "depends_on: {talk: {condition: service_started, required: false}}"
+    stack = project.stack(f"{{web: {{image: web, {needs}}}, talk: {{image: talk, profiles: [talk]}}}}")
+    stack.services["web"]["depends_on"] = {"talk": {"condition": "service_started", "required": False}}
+    assert list(project.as_run(stack)["services"]) == ["web"]
+
+
+def test_a_file_of_labels_need_not_be_on_the_other_node(project):
+    stack = project.stack(web("labels: [tier=front]"))
+    stack.services["web"]["label_file"] = [str(project.folder / "gone")]  # Newer Composes print it beside its labels.
+    assert project.as_run(stack)["services"]["web"]["labels"]["tier"] == "front"
+
+
+def test_each_bridge_of_a_mirror_is_one_that_the_fence_knows(project):
+    named = "networks: {default: {driver_opts: {com.docker.network.bridge.name: br-shop}}}"
+    stack = project.stack("{web: {image: web, network_mode: bridge}, db: {image: db}}", named)
+    run = project.as_run(stack)
+    networks = [run["networks"][key] for service in run["services"].values() for key in service["networks"]]
+    interfaces = {network["driver_opts"]["com.docker.network.bridge.name"] for network in networks}
+    assert [interface.startswith(stacks.bridge("shop")) for interface in interfaces] == [True, True]
+    assert ["br-shop" in warning for warning in review.warnings(stack)] == [True]
+
+
+def test_a_secret_from_a_variable_is_a_part_of_the_release(project):
+    files = web("secrets: [key]"), "secrets: {key: {environment: SHOP_KEY}}"
+    with raises_kind(COMPOSE_UNREAD):
+        project.stack(*files)
+    project.write({".env": "SHOP_KEY='0$ $$\"'\n", "live.env": "SHOP_KEY=17\n"})
+    first = project.stack(*files)
+    project.runs("web", environment_file=str(project.folder / "live.env"))
+    second = project.stack()
+    assert (first.variables, second.variables) == ({"SHOP_KEY": '0$ $$"'}, {"SHOP_KEY": "17"})
+    assert first.digest != second.digest
+
+
+def test_a_release_has_the_ignored_file_that_env_is_a_link_to(project, tmp_path):
+    project.write({"shop.conf": "KEY=1\n", "notes": "", ".gitignore": "shop.conf\nnotes\n"})
+    (project.folder / ".env").symlink_to("shop.conf")
+    subprocess.run(["git", "init", "--quiet", project.folder], check=True)
+    reading.write_release(project.stack(web("")), tmp_path / "release", ())
+    released = tmp_path / "release/project"
+    assert ((released / ".env").read_text(), (released / "notes").exists()) == ("KEY=1\n", False)
 
 
 NAMED = "{web: {image: a, networks: [edge, inner], labels: {proxy.network: edge}}, db: {image: b}}"
