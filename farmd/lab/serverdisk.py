@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import fcntl
 import hashlib
+import os
 import re
 import sys
 import tempfile
@@ -90,7 +91,8 @@ def unpack(debian: int, package: str, root: Path) -> None:
 
     No script of a package runs, so this needs no privilege.
     """
-    _bootstrap(debian, root, ["--mode=chrootless", "--variant=extract", f"--include={package}"])
+    mode = "root" if os.geteuid() == 0 else "chrootless"  # A newer mmdebstrap refuses the latter to root.
+    _bootstrap(debian, root, [f"--mode={mode}", "--variant=extract", f"--include={package}"])
 
 
 def _bootstrap(debian: int, root: Path, options: Sequence[str]) -> None:

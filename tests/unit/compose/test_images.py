@@ -116,3 +116,10 @@ def test_a_token_changes_no_service_that_gets_a_file_of_the_node_through_a_link(
     operation.refuse_unfit("shop", stack, {"worker": "base:2"}, is_restricted=False)
     with raises_kind(STACK_NOT_PERMITTED):
         operation.refuse_unfit("shop", stack, {"worker": "base:2"}, is_restricted=True)
+
+
+def test_a_token_changes_no_service_with_a_key_that_is_not_harmless():
+    stack = shop(web={"use_api_socket": True})
+    operation.refuse_unfit("shop", stack, {"worker": "base:2"}, is_restricted=True)
+    with raises_kind(STACK_NOT_PERMITTED):
+        operation.refuse_unfit("shop", stack, {"worker": "base:2", "web": "shop-web:2"}, is_restricted=True)
