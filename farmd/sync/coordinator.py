@@ -39,6 +39,7 @@ from farmd.sync.loading import changed_releases
 from farmd.sync.manifest import Manifest
 from farmd.sync.node import SharedTree, SyncNode, SyncWork
 from farmd.sync.sandbox import in_thread
+from farmd.sync.stack_images import pin_images
 from farmd.sync.transaction import Transaction
 from farmd.sync.versions import Version, next_version, rejected_in
 from farmd.sync.wire import SyncChannel
@@ -220,6 +221,8 @@ class CommitCoordinator:
 
         `transaction` must have taken the version already. `site` is the folder that a deployment fills, or None.
         """
+        with self._node.failing(tree.path):
+            pin_images(tree.config, manifest)  # The others may ask for them before this node has staged the version.
         self.offers[tree.path] = calls.NewVersion(version, None, {}, manifest.text(), site)
         if self.outdated():
             with self._node.failing(tree.path):

@@ -38,6 +38,12 @@ def stack_in(release: Manifest | None) -> Stack | None:
     return parse_stack(text) if release and (text := stack_text(release)) else None
 
 
+def pin_images(shared: SharedPath, release: Manifest) -> None:
+    """Pin the images of a stack's `release` of the path `shared` that this node has. Raises OSError."""
+    if shared.engine and (stack := stack_in(release)):
+        lacking_images(ContainerEngine(shared.engine), shared.application, stack)
+
+
 def fetch_images(node: SyncNode, shared: SharedPath, stack: Stack, count: Callable[[int], None]) -> list[str]:
     """Copy the images of `stack` that `node` lacks from other holders of the path `shared`, and return their names.
 

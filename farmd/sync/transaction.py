@@ -19,8 +19,6 @@ from farmd.base.errors import FarmError
 from farmd.base.files.user_tree import pinned_folder
 from farmd.base.privacy import private
 from farmd.compat import sync_peers
-from farmd.compose.engine import ContainerEngine
-from farmd.compose.images import lacking_images
 from farmd.config.module.sharing import CERTBOT_FOLDER
 from farmd.findings.catalogue.sync import (
     SYNC_CONFLICT,
@@ -54,7 +52,7 @@ from farmd.sync.node import SharedTree, SyncNode, SyncWork
 from farmd.sync.peer_calls import NewVersion
 from farmd.sync.recording import TreeRecorder
 from farmd.sync.sandbox import confined, run_command
-from farmd.sync.stack_images import fetch_images, stack_in
+from farmd.sync.stack_images import fetch_images, pin_images, stack_in
 from farmd.sync.versions import FailedRelease, Version
 from farmd.sync.wire import PeerStep
 
@@ -267,8 +265,8 @@ class Transaction:
             counter = _ByteCounter(self._report, f"the images of {shared.application}")
             if images := fetch_images(self._node, shared, stack, counter.count):
                 self._report("images", images=images, bytes=counter.bytes)
-        elif stack:
-            lacking_images(ContainerEngine(shared.engine), shared.application, stack)  # It pins those that are here.
+        else:
+            pin_images(shared, plan.manifest)
 
     def _find_loads(self, plan: _PathPlan) -> None:
         """Record in `plan` which services and release commands must load the new files.
