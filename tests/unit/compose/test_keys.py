@@ -113,7 +113,7 @@ GRANTING = [
     ("volumes: ['.:/app']", "", "the mount of "),
     ("volumes: ['./a:/a', './a/b:/b:ro']", "", "the mount of "),
     ("volumes: [{type: volume, source: rows, target: /r, volume: {subpath: a}}]", "volumes: {rows: }", "volume rows"),
-    ("secrets: [key]", "secrets: {key: {file: /root/.ssh/id_ed25519}}", "the secret in /root/.ssh/id_ed25519"),
+    ("secrets: [key]", "secrets: {key: {file: /etc/shadow}}", "the secret in /etc/shadow"),
     ("configs: [all]", "configs: {all: {file: /etc}}", "the config in /etc"),
     ("", "  tool: {image: tool, volumes_from: ['web:ro'], privileged: true}", "`privileged` of tool"),
     ("", "  tool: {image: tool, pid: 'service:web', volumes: ['/run/docker.sock:/s']}", "docker.sock of tool"),
