@@ -49,7 +49,7 @@ def refusal(lab, node, command):
     """Return the finding with which a command fails, and all that it says."""
     done = lab.server(node).run(["sh", "-c", f"farmctl --json {command}"], timeout=600)
     assert done.returncode, done.stdout
-    return json.loads(done.stdout.splitlines()[-1])["data"].get("finding"), done.stdout + done.stderr
+    return json.loads(done.stderr.splitlines()[-1])["data"].get("finding"), done.stdout + done.stderr
 
 
 def wait_problem(lab, node, code, *, is_open=True):
@@ -87,7 +87,7 @@ def test_a_guest_that_cannot_start_on_its_standby_is_named_when_it_is_added(lab)
     for named in (f"{IMAGES}/win.qcow2", "win_VARS.fd", "/var/lib/libvirt/swtpm/", "/srv/out/serial", "licence.bin"):
         assert named in text, text
     assert sh(lab, "node1", "ls /srv/disks") == ""
-    assert "standby-test-failed" in Farm(lab).problems("node2")
+    wait_problem(lab, "node2", "standby-test-failed")
     assert "licence.bin" in refusal(lab, "node1", "switchover win")[1]
 
 
@@ -147,7 +147,7 @@ def test_a_disk_of_the_running_guest_alone_is_reported_and_a_move_that_reboots_i
 
 def test_a_drill_gives_way_to_a_takeover_and_the_guest_is_given_back(lab):
     GUEST.wait_on(lab, "node2")
-    sh(lab, "node1", "farmctl module drill win --standby >/dev/null 2>&1 &")
+    lab.api("node1").drill("win", standby=True)
     Farm(lab).wait("the clone runs", lambda: "farmd-drill-win" in sh(lab, "node1", "virsh list --name"), seconds=120)
 
     lose_power(lab, "node2")
