@@ -91,9 +91,8 @@ def fields_of(shape: type) -> list[BodyField]:
     hints, body_fields = get_type_hints(shape), []
     for declared in fields(shape):
         hint = get_args(hints[declared.name])[0] if declared.default is None else hints[declared.name]
-        body_fields.append(
-            BodyField(declared.name, declared.name.removesuffix("_"), get_origin(hint) or hint, declared.default)
-        )
+        default = declared.default if declared.default_factory is MISSING else declared.default_factory()
+        body_fields.append(BodyField(declared.name, declared.name.removesuffix("_"), get_origin(hint) or hint, default))
     return body_fields
 
 
