@@ -161,7 +161,6 @@ def test_a_serving_farm_changes_its_delivery_only_if_the_switch_floods(
 ) -> None:
     farm = make_farm(nodes=2, delivery=Delivery.DIRECTED, console=True)
     rewrite(farm, ["node1"], replaced('"directed"', f'"{delivery}"'))
-    assert "apply --confirm" in ctl(farm, "node1", "apply", "--dry-run").stdout
 
     def flood_to(host: str, how: str = "on") -> None:
         plan = farm.lab.plan
@@ -177,6 +176,7 @@ def test_a_serving_farm_changes_its_delivery_only_if_the_switch_floods(
         assert refused.returncode != 0
         assert f"do not reach {node}" in refused.stderr
         flood_to(node)
+    assert "apply --confirm" in ctl(farm, "node1", "apply", "--dry-run").stdout
     applied = ctl(farm, "node1", "apply")
     assert applied.returncode == 0, applied.stderr
 
