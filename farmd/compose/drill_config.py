@@ -19,8 +19,6 @@ from farmd.compose.stack import ServiceMount
 
 Config = Mapping[str, Any]
 
-_ENGINE_BRIDGE = "farmd.bridge"
-"""The network that stands for the engine's own, which a service gets with `network_mode: bridge`."""
 _LEFT_OUT = (
     *("build", "develop", "profiles", "container_name", "ports", "networks", "dns", "external_links"),
     # A proxy or an updater on the node would find the containers by them.
@@ -36,7 +34,7 @@ _CONFINED_VALUES = {
     ),
     "ipc": r"none|private|shareable|service:.*",
     "pid": r"private|service:.*",
-    "network_mode": r"bridge|default|none|service:.*",
+    "network_mode": r"none|service:.*",
     "volumes_from": r"(?!container:).*",
 }
 """The keys beside the harmless ones, and their values, with which a well-meaning program stays in its container."""
@@ -133,7 +131,6 @@ def _service(config: Config, name: str, drill: NodeDrill, networks: Mapping[str,
     if memberships := _memberships(real):
         # The others may know the container by the name that it really has.
         real_name = real.get("container_name") or f"{config['name']}-{name}-1"
-        service.pop("network_mode", None)
         service["networks"] = {key: {"aliases": sorted({real_name, *aliases})} for key, aliases in memberships.items()}
         service["dns"] = [networks[next(iter(memberships))].dead_resolver]
     return service
@@ -141,8 +138,8 @@ def _service(config: Config, name: str, drill: NodeDrill, networks: Mapping[str,
 
 def _memberships(service: Config) -> dict[str, list[str]]:
     """Return the networks of `service`, each with the service's aliases there."""
-    if mode := service.get("network_mode"):
-        return {_ENGINE_BRIDGE: []} if mode in ("bridge", "default") else {}
+    if service.get("network_mode"):
+        return {}
     networks = service.get("networks") or {"default": None}
     return {key: (membership or {}).get("aliases", []) for key, membership in networks.items()}
 
