@@ -178,9 +178,9 @@ def test_a_hundred_names_of_a_domain_share_certificates_and_one_that_fails_costs
         Farm(lab).wait(f"only {failing} lack a certificate", is_settled, seconds=400)
 
     tell_dns(lab, "set-servfail", host=MANY[0])
-    module = f'services = ["many"]\nsite = {{ hosts = {json.dumps(MANY)}, port = 8001 }}'
+    module = f'services = ["many"]\nsite = {{ hosts = {json.dumps(MANY)}, port = 8100 }}'
     for node in NODES:
-        sh(lab, node, "cd /etc/systemd/system; sed s/8000/8001/ shop.service >many.service; systemctl daemon-reload")
+        sh(lab, node, "cd /etc/systemd/system; sed s/8000/8100/ shop.service >many.service; systemctl daemon-reload")
     sh(lab, "node1", f"mkdir /var/tmp/many; echo '{module}' >/var/tmp/many/module.toml")
     type_in(lab, "node1", "farmctl module add /var/tmp/many")
     wait_all_but(MANY[0])
