@@ -37,6 +37,8 @@ from farmd.host import cgroups
 
 _ASK_S = 60.0
 _POLL_S = 0.5
+_STAYS_S = 10.0
+"""The containers are watched at least so long. Without a port or a health check, nothing else tells of their start."""
 _LATE_S = 3.0
 """The engine goes on making a container for a Compose that was killed."""
 _STARTING = "starting"
@@ -174,7 +176,10 @@ class _DrillRunner(StackRunner):
         self._file.write_text(json.dumps(config, ensure_ascii=False).replace("$", "$$"))
         try:
             self._start_containers()
-            while not (self._state.failure or (self._state.is_settled and not self._state.awaited)):
+            earliest_s = min(time.monotonic() + _STAYS_S, self._until_s - _STAYS_S)
+            while not self._state.failure:
+                if self._state.is_settled and not self._state.awaited and time.monotonic() > earliest_s:
+                    break
                 self._pause()
                 self._look()
         except _Late:

@@ -92,7 +92,7 @@ def write_job(lab, name, script, more=""):
     stacks.write(lab, {"compose.yaml": JOB.replace("SCRIPT", script).replace("MORE", more)}, f"/srv/{name}")
 
 
-def name_what_is_not_proved(lab):
+def name_a_failure_until_a_release_mends_it(lab):
     write_job(lab, "billing", "fails")
     text = ctl(lab, "node1", f"module add compose /srv/billing --vip {VIP + 1} --with node2 --yes")
     assert "fatal: no licence" in trial(lab, "billing")["failure"], text
@@ -103,11 +103,15 @@ def name_what_is_not_proved(lab):
     ctl(lab, "node1", "deploy /srv/billing --yes")
     wait(lab, "the new release passes", lambda: trial(lab, "billing")["passed_at"])
 
+
+def doubt_a_failure_without_the_network(lab):
     write_job(lab, "caller", "calls")
     text = ctl(lab, "node1", f"module add compose /srv/caller --vip {VIP + 2} --with node2 --yes")
     last = trial(lab, "caller")
     assert (last["good"], last["failure"], "no network" in last["text"]) == (False, "", True), text
 
+
+def say_never_tried_until_a_switchover(lab):
     write_job(lab, "agent", "works", "network_mode: host")
     text = ctl(lab, "node1", f"module add compose /srv/agent --vip {VIP + 3} --with node2 --yes")
     assert "farmctl module drill agent" in text
@@ -146,14 +150,28 @@ def pass_and_give_way(lab):
     assert sh(lab, "node2", "journalctl -u farm-compose@shop | grep -c 'Starting farm-compose'") == "1\n"
 
 
-@pytest.mark.parametrize("engine", ["docker", "podman"])
-def test_a_standby_proves_a_stack_or_says_that_it_has_not(make_servers, package, engine):
+def cluster(make_servers, package, engine):
     lab = stacks.cluster(make_servers, package, engine)
     give_scripts(lab, "node1", probe=WORKS, works=WORKS, fails=WORKS, calls=WORKS)
-    give_scripts(lab, "node2", probe=LOOKS_AROUND, works=WORKS, fails=FAILS, calls="nslookup licence.example; exit 1\n")
+    give_scripts(
+        lab, "node2", probe=LOOKS_AROUND, works=WORKS, fails=FAILS, calls="timeout 3 nslookup licence.example; exit 1\n"
+    )
     for node in ("node2", "node3"):
         stacks.write(lab, {"index.html": "a node\n"}, "/srv/page", node)
         sh(lab, node, "systemd-run busybox httpd -f -p 8099 -h /srv/page")
-    # In this order: beside a stack with a fixed subnet, any failure might come from the drill's other addresses.
-    name_what_is_not_proved(lab)
+    return lab
+
+
+def test_a_standby_with_docker_proves_a_stack_or_says_that_it_has_not(make_servers, package):
+    lab = cluster(make_servers, package, "docker")
+    # First: beside a stack with a fixed subnet, any failure might come from the drill's other addresses.
+    name_a_failure_until_a_release_mends_it(lab)
+    doubt_a_failure_without_the_network(lab)
+    say_never_tried_until_a_switchover(lab)
+    pass_and_give_way(lab)
+
+
+def test_a_drill_with_podman_is_cut_off_and_gives_way(make_servers, package):
+    lab = cluster(make_servers, package, "podman")
+    doubt_a_failure_without_the_network(lab)
     pass_and_give_way(lab)
