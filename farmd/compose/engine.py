@@ -205,6 +205,12 @@ def is_farmds(container: Described) -> bool:
     return STACK_LABEL in (container["Config"]["Labels"] or {})
 
 
+def host_ports(container: Described) -> set[int]:
+    """Return the fixed ports of the node that `container` publishes."""
+    bindings = (container["HostConfig"].get("PortBindings") or {}).values()
+    return {int(item["HostPort"]) for items in bindings for item in items or () if item["HostPort"].isdecimal()}
+
+
 def name_of(container: Described) -> str:
     """Return the name of `container`, without Docker's leading slash."""
     return str(container["Name"]).removeprefix("/")

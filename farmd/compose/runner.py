@@ -27,6 +27,7 @@ from farmd.compose.engine import (
     STACK_LABEL,
     ContainerEngine,
     Described,
+    host_ports,
     is_farmds,
     service_of,
 )
@@ -104,7 +105,7 @@ class StackRunner:
             if not binds.is_share(Path(share)):
                 raise OSError(f"no file server is mounted at {share}")
         remove_containers(self._engine, self._name)
-        strays = stray_containers(self._engine, self._name, self._settings.compose)
+        strays = stray_containers(self._engine, self._name, self._stack, self._settings.compose)
         self._remove_strays(strays, grace_s=1 if self._stack.is_mirrored else 10)
         if strays or self._stack.keeps_names:
             self._engine.remove_networks(PROJECT_LABEL, self._settings.compose.project)
@@ -247,13 +248,21 @@ def compose_failure(errors: str) -> str:
     return private(lines[-1]) if lines else "Compose has failed"
 
 
-def stray_containers(engine: ContainerEngine, name: str, compose: stacks.ComposeSettings) -> list[Described]:
-    """Return the containers that a person's Compose has made for the services of the stack `name`."""
+def stray_containers(
+    engine: ContainerEngine, name: str, stack: Stack, compose: stacks.ComposeSettings
+) -> list[Described]:
+    """Return the containers that a person's Compose has made for the services of the stack `name`.
+
+    Its folder may run as another project, too. A container of that counts only if it has one of the stack's ports.
+    """
+    ports = {port.port for port in stack.published_ports()}
+    at_home = engine.containers(FOLDER_LABEL, stack.home) if stack.home else []
     folder = stacks.release_folder(name) / stacks.PROJECT_FOLDER
     strays = {}
     for container in (
         *engine.containers(PROJECT_LABEL, compose.project),
         *engine.containers(FOLDER_LABEL, str(folder)),
+        *(container for container in at_home if ports & host_ports(container)),
     ):
         is_own = is_farmds(container) or container["Config"]["Labels"][PROJECT_LABEL] == stacks.project(name)
         service = service_of(container)

@@ -19,6 +19,7 @@ from farmd.compose.engine import (
     PROJECT_LABEL,
     ContainerEngine,
     Described,
+    host_ports,
     is_farmds,
     name_of,
     service_of,
@@ -118,10 +119,8 @@ def _differences(stack: Stack, container: Described, image_variables: Sequence[s
         yield f"runs with another {some_of(other)} than the file gives"
     if settings.get("command") and settings["command"] != container["Config"].get("Cmd"):
         yield "runs another command than the file has"
-    bindings = container["HostConfig"].get("PortBindings") or {}
-    published = {binding["HostPort"] for ports in bindings.values() for binding in ports or ()}
-    ports = [str(port.port) for port in stack.published_ports() if port.service == service_of(container)]
-    if lacking := [port for port in ports if port not in published]:
+    ports = {port.port for port in stack.published_ports() if port.service == service_of(container)}
+    if lacking := list(map(str, sorted(ports - host_ports(container)))):
         yield f"does not publish the file's port {some_of(lacking)}"
 
 

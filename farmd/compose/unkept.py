@@ -6,6 +6,7 @@ Its functions raise OSError.
 
 from __future__ import annotations
 
+import shlex
 import time
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
@@ -54,8 +55,10 @@ def container_places(
         service = service_of(container)
         folders = layers.written_folders(engine, container, [layers.SETTINGS, *paths_of(service, declared)])
         for folder, file in list(folders.items())[:_MOST_FOLDERS]:
-            remedy = f"copy it out with `{engine.name} cp {name_of(container)}:{folder} .` and mount the copy there"
-            yield UnkeptPlace(f"{service}:{folder}", f"{file} in the container of {service}", remedy)
+            # A plain `cp` would give all files to root.
+            copy = f"{engine.name} cp {shlex.quote(f'{name_of(container)}:{folder}')} - | tar -x --numeric-owner"
+            title = f"what {service} has written in {folder}, such as {file}"
+            yield UnkeptPlace(f"{service}:{folder}", title, f"copy it out with `{copy}`, and mount the copy there")
     for socket in set(stack.engine_sockets()) - set(declared):
         if names := [name_of(item) for item in engine.containers() if _has_own_data(item)]:
             title = f"{some_of(names)}, which the stack may have started through {socket}"

@@ -157,15 +157,18 @@ KIND = OperationKind(
 )
 
 
-def run_release_order(cluster: Clients, order: ReleaseOrder, *, is_first: bool = False) -> Steps[None]:
+def run_release_order(
+    cluster: Clients, order: ReleaseOrder, *, is_first: bool = False, is_exact: bool = False
+) -> Steps[None]:
     """Deploy, publish or roll back shared paths node by node, as `order` says. A failure undoes it on all nodes.
 
-    If the release `is_first`, nothing can run without it, so the way back waits for no check.
+    If the release `is_first`, nothing can run without it, so the way back waits for no check. If it `is_exact`, or
+    is unpacked, what belongs to no release is left out already.
     """
     pace = RollPace(order.check_timeout_seconds, order.within_seconds, order.force)
     noun = _NOUNS[order.action]
     wanted = {name: getattr(order, name) for name in ("source", "owner", "version", "note", "accept")}
-    wanted["is_exact"] = order.is_unpacked
+    wanted["is_exact"] = is_exact or order.is_unpacked
     rollout = None
     try:
         # The release ends first, so a node that could not go back in its turn does so before it gets clients.

@@ -88,6 +88,7 @@ def test_one_command_protects_it(lab):
     assert (containers(lab, "node1", "--all"), containers(lab, "node2", "--all")) == (RUNNING, [])
     assert len(image_ids(lab, "node1")) == 3
     assert (image_ids(lab, "node2"), image_ids(lab, "node3")) == (image_ids(lab, "node1"), set())
+    assert sh(lab, "node2", "cat /srv/farm-compose/shop/release/project/.env") == FILES[".env"]
     assert sh(lab, "node1", f"cat {FOLDER}/compose.yaml") == FILES["compose.yaml"]
     assert sh(lab, "node1", "cat /var/lib/docker/volumes/shop_data/_data/PG_VERSION")
 

@@ -14,6 +14,7 @@ pytestmark = pytest.mark.lab
 ADD = f"module add compose {FOLDER} --vip {VIP} --with node2 --yes"
 LIVE = "-p live -f compose.yaml -f live.yaml --profile full"
 FILES = {
+    ".gitignore": ".env\nconf/motto\n",
     "compose.override.yaml": "services: {debugger: {image: 'base:1', command: [sleep, 1d]}}\n",
     "live.yaml": """\
 services:
@@ -97,6 +98,8 @@ def test_it_keeps_its_names_and_all_its_data_through_a_power_cut(lab):
     get_power(lab, "node1")
 
     assert sh(lab, "node2", "docker inspect --format '{{.State.StartedAt}}' shop-database") == started
+    assert page(lab, "/cgi-bin/about").splitlines()[1] == "buy more"
+    assert sh(lab, "node2", "cat /srv/farm-compose/live/release/project/.env") == stacks.FILES[".env"]
     assert {1, *shoppers.acknowledged} <= orders(lab)
     assert inside(lab, "node2", "cat /letters/one /parcels/two /seen/db/four; ls -d /letters/first").split() == [
         *"124",

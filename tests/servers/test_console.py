@@ -73,6 +73,7 @@ def _protect(lab: Lab, person: Person, *, again: bool = False) -> None:
     offer.click()
     person.page.get_by_label("Address for clients").fill(str(VIP))
     person.page.get_by_label("Node for the second replica").select_option("node2")
+    person.page.get_by_label("Clients beside the nodes").fill("10.77.0.0/24")
     person.page.get_by_role("button", name="Show the plan").click()
     if again:  # Both servers have a copy from the first time, so a person must agree to the loss of one.
         person.page.locator("input[type=checkbox][required]").check(timeout=60_000)

@@ -59,6 +59,7 @@ def test_the_console_upgrades_all_nodes_and_they_learn_of_the_sign_out(farm, bro
     person = Person(browser, farm, "ops", PASSWORD)
     person.page.get_by_role("link", name="Install another version").click()
     person.page.get_by_label("farmd's package").set_input_files(newer(package, tmp_path))
+    person.page.get_by_role("button", name="Send it, and show the plan").click()
     person.page.get_by_role("button", name="Install it on all nodes").click(timeout=300_000)
 
     person.reads("all nodes run", seconds=600)

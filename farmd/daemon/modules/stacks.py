@@ -111,7 +111,7 @@ class ComposeStacks(Controller):
                 found.append(findings.STACK_RECOVERS(cause=printable(state.awaited), **about))
             if lacking := await asyncio.to_thread(lacking_images, engine, name, stack):
                 found.append(findings.IMAGE_MISSING(images=[stack.images[lack].name for lack in lacking], **about))
-            strays = await asyncio.to_thread(stray_containers, engine, name, module.compose)
+            strays = await asyncio.to_thread(stray_containers, engine, name, stack, module.compose)
         except OSError as error:
             return [findings.ENGINE_AWAY(engine=engine.name, cause=reason_and_file(error), **about)]
         if running := sorted(name_of(container) for container in strays if container["State"]["Running"]):

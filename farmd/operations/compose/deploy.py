@@ -231,7 +231,7 @@ def _release(cluster: Clients, order: StackOrder, release: ReleaseOrder, *, is_f
         nodes = module_values(module_texts(cluster)[order.name]).get("nodes", ())
         yield from clear_folder(cluster, order.name, path, nodes)
     release = replace(release, paths=[path], owner="", is_unpacked=False)  # An undo still reads the folder.
-    return (yield from without_last(run_release_order(cluster, release, is_first=is_first)))
+    return (yield from without_last(run_release_order(cluster, release, is_first=is_first, is_exact=True)))
 
 
 def _stack_in(source: str) -> Stack:
