@@ -369,7 +369,7 @@ class ModuleSupervisor:
             self._execute(self.machine.allow(allowed, at_once=at_once))
 
     def subscribe(self, on_change: Callable[[], None]) -> None:
-        """Call `on_change` whenever the application may have started or stopped."""
+        """Call `on_change` whenever the application may have started or stopped, or begun or ceased to serve."""
         self._subscribers.append(on_change)
 
     def set_others_can_run(self, *, can: bool) -> None:
@@ -564,6 +564,9 @@ class ModuleSupervisor:
         self.checks.follow(self.machine, is_new=self._started)
         self._update_serving()
         self._file.follow(self.machine, self.config.services, self.since)
+        self._call_subscribers()
+
+    def _call_subscribers(self) -> None:
         for on_change in self._subscribers:
             on_change()
 
@@ -596,6 +599,7 @@ class ModuleSupervisor:
         if wanted is not self.serving:
             self.serving = wanted
             self._outside.serve(wanted, reason, is_commanded=not self._cause and not bad)
+            self._call_subscribers()  # A check's result comes without a change of state.
 
     def _dependency_data(self) -> dict[str, list[str]]:
         """Return event data that names the needed modules which are down; {} if the module checks no other module."""
