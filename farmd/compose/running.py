@@ -44,7 +44,7 @@ def project_in(engine: ContainerEngine, folder: Path, wanted: str = "") -> Plain
     if not names:
         return PlainProject(engine, folder)
     usual = PlainProject(engine, folder, wanted if wanted in names else names[0])
-    own = [item for item in running or containers if _label(item, PROJECT_LABEL) == usual.name]
+    own = [item for item in containers if _label(item, PROJECT_LABEL) == usual.name]
     newest = max(own, key=lambda item: item["Created"])  # `compose up` leaves an unchanged container its labels.
     started = replace(usual, files=_paths(newest, _FILES_LABEL), env_files=_paths(newest, _ENV_FILES_LABEL))
     config = started.read_config()[0]

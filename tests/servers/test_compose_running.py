@@ -130,7 +130,7 @@ def test_compose_by_hand_on_the_primary_never_serves_the_stale_volumes(lab):
     lab.server("node1").run(["bash", "-c", "cd /srv/by-hand; docker compose -p live up --detach"])
 
     def is_back():
-        count = "docker ps --quiet --filter label=farmd.stack=live | wc -l; docker ps --quiet | wc -l"
+        count = "for label in farmd.stack com.docker.compose.project; do docker ps -qf label=$label=live | wc -l; done"
         return [sh(lab, node, count).split() for node in ("node1", "node2")] in (
             [["4"] * 2, ["0"] * 2],
             [["0"] * 2, ["4"] * 2],
