@@ -30,6 +30,11 @@ _FAULTS = {
 }
 
 
+def is_not_in_use(folder: UploadFolder, own: CopyStatus | None) -> bool:
+    """Return whether `folder` is a stack's, and the containers on this node have never had it."""
+    return own is not None and own.state is AgentState.MISSING and folder.path.is_relative_to(STACK_UPLOADS)
+
+
 def behind(folder: UploadFolder, me: str, own: CopyStatus | None) -> Finding:
     """Return the reason why the node `me`, whose agent has the status `own`, gets no clients because of `folder`."""
     cause = f"it lacks {counted(own.lacking, 'change')}" if own and own.lacking else ""
@@ -44,8 +49,7 @@ def troubles(
     about = {"module": folder.module, "path": folder.path, "me": me}
     unit = unit_of(folder.ident)
     if own.state.is_halted:
-        is_stacks = own.state is AgentState.MISSING and folder.path.is_relative_to(STACK_UPLOADS)
-        kind = findings.UPLOADS_NOT_IN_USE if is_stacks else _HALTS[own.state]
+        kind = findings.UPLOADS_NOT_IN_USE if is_not_in_use(folder, own) else _HALTS[own.state]
         yield kind(**about, unit=unit, cause=printable_line(own.cause), advice=install_advice("syncthing"))
     if held := own.held:
         places = _names([str(folder.path / place) for place in held.places])

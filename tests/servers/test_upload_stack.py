@@ -76,7 +76,9 @@ def test_a_volume_has_its_files_on_all_nodes(lab):
 def test_a_folder_is_added_later_and_merged(lab):
     assert put(lab, "node3", "avatars/ann")
     edit = """sed -i 's/^uploads = .*/uploads = ["media", "avatars"]/' /etc/farmd/modules/gallery/module.toml"""
-    sh(lab, "node1", f"{edit}; farmctl apply; farmctl module restart gallery --node all")
+    sh(lab, "node1", f"{edit}; farmctl apply")
+    Farm(lab).wait("it is told", lambda: "uploads-halted" in stacks.problems(lab, "node3"), seconds=60)
+    ctl(lab, "node1", "module restart gallery --node all")
     wait_everywhere(lab, "avatars/ann", "avatars/default")
     stacks.healthy(lab)
 

@@ -131,7 +131,9 @@ class UploadFolders(Controller):
         for path, agent in self._agents.items():
             peers = {node: node_reports.get(path) for node, node_reports in reports.items()}
             own = agent.read_status()
-            if not self._was_away:
+            if self._gates[path].is_open and review.is_not_in_use(agent.folder, own):
+                self._gates[path].open("")  # The node serves as before, so that all can restart one by one.
+            elif not self._was_away:
                 self._gates[path].update(own, peers, _now_s())
             if own:
                 findings += review.troubles(agent.folder, self._config.me.name, own, peers)
