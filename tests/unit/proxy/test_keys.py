@@ -48,7 +48,7 @@ DECISIONS = {
         "allow_from",  # It concerns the ports of the module that has it.
         "disposable replicated",
         "application: name",
-        "compose: project engine services private_ports",
+        "compose: project engine services private_ports files env_files profiles",
         "release: path user prepare_command migrate_command timeout",
     ),
     Effect.BY_WEIGHT: ("weights when_all_fail slow_start", "check: sets_weight"),
