@@ -2,6 +2,7 @@
 """Rented servers in network namespaces: a router brings the VIP to its owner, and they share a private network."""
 
 import socket
+import time
 from dataclasses import replace
 from ipaddress import ip_address
 
@@ -46,6 +47,9 @@ def standby():
 def test_a_program_on_the_standby_reaches_the_owner(standby, member_card, on_eth0):
     for address in on_eth0:
         standby.ip(f"addr add {address} dev eth0")
+    # The kernel adds an IPv6 address's local route a moment later. Until then the address counts as a neighbour's.
+    while on_eth0 and not standby.ip(f"-6 route show table local {VIPS[1]} dev eth0"):
+        time.sleep(0.01)
     rules = [Rule(1, "db", vip, Protocol.TCP, 5432, Affinity.CLIENT_IP, 0) for vip in VIPS]
     for _ in range(2):  # The second time, farmd's own rules are there.
         standby.run(local_routes.follow, rules, local_routes.WayOut([member_card], (), None))
