@@ -52,7 +52,7 @@ class NodeDrill:
 
 @dataclass(frozen=True, slots=True)
 class NodeVerdict:
-    """What a drill program has found."""
+    """Whether the application has started in a drill, or why no drill could be made."""
 
     good: bool
     message: str = ""

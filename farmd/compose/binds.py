@@ -31,15 +31,15 @@ _MEMORY_KINDS = ("ramfs", "tmpfs")
 
 
 class BindKind(Enum):
-    """What a path of the node is to a container that may write it."""
+    """The kind of a writable bind mount, which decides whether farmd mirrors its source."""
 
     DATA = auto()
     SHARE = auto()
-    """It is on a file server."""
+    """A path on a file server, which each node mounts."""
     NODES_OWN = auto()
     """A socket, a device, logs, temporary files, or a setting of the system."""
     UNKNOWN = auto()
-    """It may hold data, and cannot be mirrored: a whole folder of the system, or a rare file system."""
+    """A whole folder of the system, or a rare file system: it may hold data, and cannot be mirrored."""
 
 
 def writable_binds(config: Mapping[str, Any], services: Iterable[str], folder: Path) -> dict[str, BindKind]:

@@ -20,7 +20,7 @@ from farmd.compose.stack import ServiceMount, Stack
 
 
 class KeyKind(StrEnum):
-    """What farmd does about a key."""
+    """How farmd treats a key of a Compose file."""
 
     HARMLESS = "harmless"
     """farmd handles it or passes it on, and a token may change the image of a service that has it."""
