@@ -23,6 +23,7 @@ from farmd.daemon.api.health_server import HealthChecks
 from farmd.daemon.api.ports import MonitoringPorts
 from farmd.daemon.changes.reload import Reloader
 from farmd.daemon.farm_backend import DaemonBackend
+from farmd.daemon.membership.absence import AbsenceWatch
 from farmd.daemon.membership.clones import CloneMonitor
 from farmd.daemon.membership.drain_owners import DrainOwners
 from farmd.daemon.membership.gateway import GatewayMonitor
@@ -218,6 +219,8 @@ class LocalFarm:
         daemon.add(TimedSwaps(config, self._modules, nodes))
         if (mirrors := self._modules.mirrors) is not None:
             daemon.add(MirrorRenewal(config.me.name, mirrors, self._modules, nodes, emit))
+        self.absences = AbsenceWatch(config, engine.report)
+        daemon.add(self.absences)
         daemon.add(ConnectionHistory(config, engine.report))
         daemon.add(PauseHistory(config, lambda: engine.call(TakePauses())))
         self._votes: TiebreakerController | None = None

@@ -239,6 +239,7 @@ def _build_config(file: FarmFile, path: FilePath, host_name: str) -> FarmConfig:
         client_limits=tuple((rule.name, rule.client_limits.value()) for rule in file.rule if rule.client_limits),
         declared_rules=frozenset(rule.name for rule in file.rule if rule.disposable or rule.replicated),
         bgp=farm.bgp,
+        heal_after_s=farm.heal_after,
         routing_socket=None if node.routing_socket is None else folder / node.routing_socket,
     )
 

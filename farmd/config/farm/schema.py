@@ -21,7 +21,9 @@ from farmd.base.errors import BadRequest
 from farmd.base.phrases import listed, suggestion
 from farmd.base.places import DEFAULT_SOCKET, DEFAULT_STATE_DIR
 from farmd.config import spellings
+from farmd.config.durations import parse_seconds
 from farmd.config.farm.values import (
+    HEAL_AFTER_S,
     HEALTH_PORT,
     MEMBERSHIP_PORT,
     METRICS_PORT,
@@ -43,6 +45,7 @@ from farmd.model.refusals import MAX_EXEMPT, ConnectionLimits
 
 MAX_ADDRESSES = 4
 """Heartbeat networks of one member."""
+_LEAST_HEAL_AFTER_S = 10
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 _INTERFACE = re.compile(r"[^\s/:]{1,15}")
 _RANGE = re.compile(r"([0-9]{1,5})-([0-9]{1,5})")
@@ -223,6 +226,22 @@ def _validate_store(value: object) -> str:
     return text
 
 
+def _parse_heal_after(value: object) -> float | None:
+    """Parse `value` as a duration in seconds, or "off" as None, or raise a validation error."""
+    hint = f'Write a duration of at least "{_LEAST_HEAL_AFTER_S}s", such as "30m", or "off".'
+    if not isinstance(value, str) or value.strip().isdecimal():
+        raise refuse(f"is {shown(value)}, not a duration with its unit", hint)
+    if value == "off":
+        return None
+    try:
+        wait_s = parse_seconds(value)
+    except ValueError as error:
+        raise refuse(str(error), hint, "off" if spellings.word(value) == "off" else spellings.duration(value)) from None
+    if wait_s < _LEAST_HEAL_AFTER_S:
+        raise refuse(f"is {shown(value)}, which is too short", hint)
+    return wait_s
+
+
 Name = Annotated[str, PlainValidator(_validate_name)]
 FilePath = Annotated[str, PlainValidator(_validate_path)]
 OneAddress = Annotated[Address, PlainValidator(_parse_unicast_address)]
@@ -285,6 +304,9 @@ class FarmTable(Table):
     drain_deadline_s: Annotated[float, Field(gt=0, allow_inf_nan=False)] = 3600.0
     """How many seconds a connection may stay on a drained node. Other moves have no deadline. A shorter value also
     applies to drains under way."""
+    heal_after: Annotated[float | None, PlainValidator(_parse_heal_after)] = HEAL_AFTER_S
+    """How long a node must have been gone until its mirrors get [another standby](../how-to/spare.md), or `"off"`. A
+    drained node does not count as gone. Default: `"30m"`."""
 
 
 class NodeTable(Table):

@@ -22,6 +22,7 @@ from farmd.model.network.rules import ALL_PORTS, NO_RULE, Address, Affinity, Gro
 from farmd.model.refusals import ConnectionLimits, LimitedRules
 
 API_PORT = 4807
+HEAL_AFTER_S = 1800.0
 MEMBERSHIP_PORT = 4804
 """UDP port of the membership protocol unless the file says otherwise."""
 METRICS_PORT = 4805
@@ -242,6 +243,8 @@ class ClusterConfig:
     """Whether a routing daemon on each node announces the VIPs."""
     routing_socket: Path | None = None
     """That daemon's control socket; None: where FRR or BIRD usually has it."""
+    heal_after_s: float | None = HEAL_AFTER_S
+    """How long a member must have been gone until the cluster makes up for it; None: never."""
 
     @property
     def server(self) -> ServerConfig:

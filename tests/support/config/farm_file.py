@@ -25,6 +25,7 @@ port = 4900
 voters = ["node2", "node1", "third"]
 drop_without_rule = false
 drain_deadline_s = 90
+heal_after = "2h"
 [node]
 name = "node2"
 interfaces = ["eth0", "eth1.5"]
