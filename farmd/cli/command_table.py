@@ -157,6 +157,7 @@ COMMANDS = {
     "debug notify": Listed("report.why"),
     "lab demo": Listed("lab"),
     "lab up": Listed("lab", "--nodes 3"),
+    "lab add": Listed("lab", "--package farmd.deb"),
     "lab down": Listed("lab"),
     "lab status": Listed("lab"),
     "lab kill": Listed("lab", "node2"),

@@ -18,6 +18,7 @@ from farmd.config.farm.values import TIMINGS, AttachMode, Delivery, Profile
 from farmd.findings.catalogue.usage import BAD_TIMING, LAB_PACKAGE_MISSING
 from farmd.lab.lab import Lab, LabStatus
 from farmd.lab.plan import COMPOSE_DEBIAN, DEFAULT_DEBIAN, LabPlan, NetworkManager, Routing
+from farmd.lab.servers import Server
 from farmd.model.cluster.nodes import Power
 
 NameOption = Annotated[str, typer.Option("--name", help="Which lab: 1 to 8 lower-case letters and digits")]
@@ -109,7 +110,7 @@ def up(
     """
     if timing not in TIMINGS:
         raise BAD_TIMING.error(text=repr(timing), known=TIMINGS)
-    files = _package_files(package or ())
+    files = _existing([Path(file) for file in package or () if file.endswith(".deb")])
     plan = LabPlan(
         name=name,
         nodes=nodes if servers is None else servers,
@@ -133,7 +134,7 @@ def up(
     lab = Lab(plan)
     lab.up(print_note)
     if plan.servers:
-        _install_packages(lab, files)
+        _install_packages([lab.server(host.name) for host in plan.members], files)
         step = f"Work on a server: farmctl lab exec --name {name} node1 bash"
     else:
         step = f"Ask a node: farmctl lab exec --name {name} node1 farmctl status --wait"
@@ -168,20 +169,37 @@ def _show_console(session: Session, lab: Lab, text: str) -> None:
     session.emit("Lab", {"name": lab.plan.name, "change": "up", "console": data}, "\n".join(lines))
 
 
-def _package_files(packages: Sequence[str]) -> list[Path]:
-    """Return the .deb files among `packages`. Raise BadRequest if a file is missing."""
-    files = [Path(package) for package in packages if package.endswith(".deb")]
+def _existing(files: Sequence[Path]) -> Sequence[Path]:
+    """Return `files`. Raise BadRequest if one is missing."""
     if missing := next((file for file in files if not file.is_file()), None):
         raise LAB_PACKAGE_MISSING.error(path=missing)
     return files
 
 
-def _install_packages(lab: Lab, files: Sequence[Path]) -> None:
-    """Install the .deb `files` on every server of `lab`."""
-    for host in lab.plan.members:
+def _install_packages(servers: Sequence[Server], files: Sequence[Path]) -> None:
+    for server in servers:
         for file in files:
-            print_note(f"installing {file.name} on {host.name}")
-            lab.server(host.name).install(file)
+            print_note(f"installing {file.name} on {server.name}")
+            server.install(file)
+
+
+@verb()
+def add(
+    session: Session,
+    name: NameOption = "lab",
+    package: Annotated[
+        list[Path] | None, typer.Option("--package", help="Install this .deb file on it; repeatable")
+    ] = None,
+) -> None:
+    """Add a fresh server to a lab of whole servers.
+
+    It has the next name and address, and the packages of Debian's that the others began with. It is in no cluster.
+    """
+    files = _existing(package or ())
+    server = Lab.open(name).add_server(print_note)
+    _install_packages([server], files)
+    text = f"{server.name} is up. Work on it: farmctl lab exec --name {name} {server.name} bash"
+    session.emit("Lab", {"name": name, "change": "add", "host": server.name}, text)
 
 
 @verb()

@@ -26,6 +26,7 @@ from farmd.findings.catalogue.lab import (
     HOST_WITHOUT_FARMD,
     HOST_WITHOUT_LINK,
     LAB_BUSY,
+    LAB_CANNOT_GROW,
     LAB_EXISTS,
     LAB_PROCESS_MISSING,
     LAB_STATE_UNREADABLE,
@@ -122,6 +123,25 @@ class Lab:
                 self._start_missing(host, progress)
             for host in self.plan.members if self.plan.servers else ():
                 self.server(host.name).wait_up()
+
+    def add_server(self, progress: Callable[[str], None] = lambda _: None) -> Server:
+        """Plug a fresh server into the switch, boot it, and return it. It has the next name, and no farmd."""
+        plan = self.plan
+        if not plan.servers:
+            raise LAB_WITHOUT_SERVERS.error(lab=plan.name)
+        # A witness has the number after the last node's, and the guards of a router or strict switch are fixed.
+        if plan.witness or plan.is_routed or plan.strict_switch:
+            raise LAB_CANNOT_GROW.error(lab=plan.name)
+        with self._build_lock():
+            self.plan = replace(plan, nodes=plan.nodes + 1)
+            _write_plan(self.plan)
+            host = self.plan.members[-1]
+            self._connect([host])
+            self._make_servers([host], progress)
+            self._start_missing(host, progress)
+        server = self.server(host.name)
+        server.wait_up()
+        return server
 
     def down(self) -> None:
         """Remove namespaces, processes, pins and files, whatever state they are in. Safe to repeat."""
@@ -317,17 +337,10 @@ class Lab:
         make_folder(plan.directory)
         _write_plan(plan)
         progress(f"switch and {len(plan.hosts)} hosts")
-        for namespace in (plan.switch, *(host.namespace for host in plan.hosts)):
-            netns.tool(["ip", "netns", "add", namespace], subject=namespace)
+        netns.tool(["ip", "netns", "add", plan.switch], subject=plan.switch)
         netns.write_sysctls(plan.switch, router.SYSCTLS if plan.is_routed else render.sysctls(None))
-        for host in plan.hosts:
-            netns.write_sysctls(host.namespace, render.sysctls(host))
         netns.ip_batch(plan.switch, render.switch_batch(plan))
-        netns.bridge_batch(plan.switch, render.port_batch(plan))
-        if plan.attach_mode is AttachMode.NATIVE:
-            self._prepare_native()
-        for host in plan.hosts:
-            netns.ip_batch(host.namespace, render.host_batch(host))
+        self._connect(plan.hosts)
         netns.nft(plan.switch, render.switch_rules())
         if plan.is_routed:
             netns.ip_batch(plan.switch, router.router_batch(plan))
@@ -340,29 +353,42 @@ class Lab:
         if plan.edge:
             edge.build(plan)
         if plan.servers:
-            self._make_servers(progress)
+            self._make_servers(plan.members, progress)
         else:
             self._write_files()
         (plan.directory / "whole").touch()
 
-    def _prepare_native(self) -> None:
-        """Set the offloads of all veth pairs so that native XDP works on them as it does on real network cards.
+    def _connect(self, hosts: Sequence[Host]) -> None:
+        """Create the namespaces of `hosts`, with their cables to the switch and their addresses."""
+        plan = self.plan
+        for host in hosts:
+            netns.tool(["ip", "netns", "add", host.namespace], subject=host.namespace)
+            netns.write_sysctls(host.namespace, render.sysctls(host))
+        netns.ip_batch(plan.switch, render.cable_batch(plan, hosts))
+        netns.bridge_batch(plan.switch, render.port_batch(plan, hosts))
+        if plan.attach_mode is AttachMode.NATIVE:
+            self._prepare_native(hosts)
+        for host in hosts:
+            netns.ip_batch(host.namespace, render.host_batch(host))
+
+    def _prepare_native(self, hosts: Sequence[Host]) -> None:
+        """Set the offloads of the hosts' veth pairs so that native XDP works on them as it does on real network cards.
 
         The switch's end takes what native XDP sends (it does so with GRO on), and hosts compute their checksums: veth
         leaves that undone, which XDP cannot know.
         """
-        for host in self.plan.hosts:
+        for host in hosts:
             for link in host.links:
                 netns.in_namespace(self.plan.switch, partial(ethtool.switch, link.port, ethtool.GRO, True))
                 netns.in_namespace(host.namespace, partial(ethtool.switch, link.device, ethtool.TX_CHECKSUM, False))
 
-    def _make_servers(self, progress: Callable[[str], None]) -> None:
-        """Give each member a disk with Debian, its network setup and the lab's nginx site."""
+    def _make_servers(self, hosts: Sequence[Host], progress: Callable[[str], None]) -> None:
+        """Give each of `hosts` a disk with Debian, its network setup and the lab's nginx site."""
         from farmd.lab import serverdisk
 
         with ThreadPoolExecutor() as pool:  # Copying a disk takes seconds.
             copies = []
-            for host in self.plan.members:
+            for host in hosts:
                 network = network_managers.setup(self.plan.network_manager_of(host), host)
                 engine = container_engines.SETUPS[self.plan.containers]
                 packages = self.plan.packages + network.packages + engine.packages

@@ -173,13 +173,12 @@ def haproxy_cfg(plan: LabPlan) -> str:
 
 
 def switch_batch(plan: LabPlan) -> str:
-    """Return the `ip -batch` commands that create the switch's bridges, and a veth cable for each link of each host.
+    """Return the `ip -batch` commands that create the switch's bridges.
 
     In delivery `multicast` the switch snoops IGMP and asks, as switches do where multicast is used.
     """
     lines = ["link set lo up"]
-    multicast = plan.delivery is Delivery.MULTICAST
-    snooping = "mcast_snooping 1 mcast_querier 1" if multicast else "mcast_snooping 0"
+    snooping = "mcast_snooping 1 mcast_querier 1" if plan.delivery is Delivery.MULTICAST else "mcast_snooping 0"
     for number, bridge in enumerate(plan.bridges):
         # The switch is also a router. Without an address of its own it would borrow a port's, and change it with them.
         mac = f"02:fb:00:00:00:{number:02x}"
@@ -187,23 +186,29 @@ def switch_batch(plan: LabPlan) -> str:
         lines.append(f"link set {bridge} up")
     if not plan.is_routed:
         lines.append(f"addr add {GATEWAY}/24 dev {plan.bridges[0]}")
-    for host in plan.hosts:
+    return "\n".join(lines) + "\n"
+
+
+def cable_batch(plan: LabPlan, hosts: Sequence[Host]) -> str:
+    """Return the switch's `ip -batch` commands that lay a veth cable for each link of `hosts`."""
+    lines = []
+    for host in hosts:
         for link in host.links:
             lines.append(
                 f"link add {link.port} type veth peer name {link.device} address {link.mac_text} netns {host.namespace}"
             )
             lines.append(f"link set {link.port} master {link.bridge} up")
-            if multicast and host.kind is HostKind.NODE:
+            if plan.delivery is Delivery.MULTICAST and host.kind is HostKind.NODE:
                 # Once a querier is about, a bridge that snoops keeps IP packets from ports where no router is heard.
                 lines.append(f"link set {link.port} type bridge_slave mcast_router 2")
     return "\n".join(lines) + "\n"
 
 
-def port_batch(plan: LabPlan) -> str:
-    """Return the `bridge -batch` commands that stop the flooding of unknown unicast; "" if the lab needs flooding."""
+def port_batch(plan: LabPlan, hosts: Sequence[Host]) -> str:
+    """Return the `bridge -batch` commands that flood no unknown unicast to `hosts`; "" if the lab needs flooding."""
     if plan.delivery is Delivery.FLOOD and not plan.strict_switch:
         return ""
-    return "".join(f"link set dev {link.port} flood off\n" for host in plan.hosts for link in host.links)
+    return "".join(f"link set dev {link.port} flood off\n" for host in hosts for link in host.links)
 
 
 def host_batch(host: Host) -> str:

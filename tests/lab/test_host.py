@@ -178,8 +178,7 @@ def test_an_interface_that_is_made_again_is_filtered(make_farm: MakeFarm) -> Non
     node = plan.host("node3")
     netns.ip_batch(plan.switch, f"link del {node.links[0].port}\n")
     farm.wait("node3 owns nothing", lambda: farm.buckets("node1")["node3"] == 0, seconds=PATIENCE_S)
-    cable = [line for line in render.switch_batch(plan).splitlines() if f" {node.links[0].port} " in line]
-    netns.ip_batch(plan.switch, "\n".join(cable) + "\n")
+    netns.ip_batch(plan.switch, render.cable_batch(plan, [node]))
     netns.ip_batch(node.namespace, render.host_batch(node))
     farm.wait_serving(NODES, seconds=PATIENCE_S)
     with traffic(farm):

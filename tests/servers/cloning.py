@@ -52,12 +52,12 @@ class Servers(Lab):
             serverdisk.copy(server.home / "disk.img", part / server.name)
         part.rename(kept)
 
-    def _make_servers(self, progress):
-        if self._disks is None:
-            super()._make_servers(progress)
-            return
+    def _make_servers(self, hosts, progress):
+        disks = self._disks
+        cloned = [host for host in hosts if disks and (disks / host.name).exists()]
+        super()._make_servers([host for host in hosts if host not in cloned], progress)
         with ThreadPoolExecutor() as pool:
-            list(pool.map(self._clone, self.plan.members))
+            list(pool.map(self._clone, cloned))
 
     def _clone(self, host):
         home = self.plan.home(host)

@@ -192,17 +192,17 @@ class GuestLab(Lab):
                 journal = guest.run(["journalctl", "--merge", "--no-pager"], timeout=120)
                 (folder / f"{host.name}.journal").write_text(journal.stdout)
 
-    def _make_servers(self, progress: Callable[[str], None]) -> None:
+    def _make_servers(self, hosts, progress: Callable[[str], None]) -> None:
         netns.require_tools({"qemu-system-x86_64": "qemu-system-x86", "ssh": "openssh-client"})
         shared = self.plan.directory
         netns.tool(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", f"{shared}/key"], subject="the guests' key")
         files = _FILES | {"root/.ssh/authorized_keys": (shared / "key.pub").read_text()}
-        for host in self.plan.members:
+        for host in hosts:
             files |= networkd_files(host)
         for path, text in files.items():
             (shared / "files" / path).parent.mkdir(parents=True, exist_ok=True)
             (shared / "files" / path).write_text(text)
-        for host in self.plan.members:
+        for host in hosts:
             guest = self.server(host.name)
             guest.home.mkdir()
             debian = self.plan.debian_of(host)

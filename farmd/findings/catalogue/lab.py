@@ -68,6 +68,10 @@ LAB_WITHOUT_SERVERS = refusal(
     "not-in-this-lab", _LAB, "its nodes are not whole servers", "Build one with `--servers 3`"
 )
 LAB_WITHOUT_ROUTER = LAB_WITHOUT_SERVERS.variant(text="it has no router", remedy="Build one with `--routing hosts`")
+LAB_CANNOT_GROW = LAB_WITHOUT_SERVERS.variant(
+    text="no server can be added to a lab with a witness, a router or a strict switch",
+    remedy="Build it with one more server, and leave that out of the cluster at first",
+)
 HOST_WITHOUT_FARMD = LAB_WITHOUT_SERVERS.variant(
     about="{host}", text="it runs no farmd", remedy="Name a node or the witness"
 )
