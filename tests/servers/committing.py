@@ -27,18 +27,18 @@ _THINK_S = 0.03
 _STARTED = "extract(epoch FROM pg_postmaster_start_time())"
 
 
-def _connect(address: str, source: str) -> tuple[socket.socket, BinaryIO]:
+def connect(address: str, source: str, patience_s: float = PATIENCE_S) -> tuple[socket.socket, BinaryIO]:
     host, _, port = address.partition(":")
-    sock = socket.create_connection((host, int(port or PORT)), timeout=PATIENCE_S, source_address=(source, 0))
+    sock = socket.create_connection((host, int(port or PORT)), timeout=patience_s, source_address=(source, 0))
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     words = b"user\0postgres\0database\0postgres\0\0"
     sock.sendall(struct.pack("!II", len(words) + 8, 196608) + words)
     stream = sock.makefile("rb")
-    _ready(stream)
+    read_answer(stream)
     return sock, stream
 
 
-def _ready(stream: BinaryIO) -> str:
+def read_answer(stream: BinaryIO) -> str:
     """Read until the server waits for the next question; the last row's only value.
 
     Raises OSError if it refused the question, or is gone.
@@ -62,18 +62,23 @@ def _ready(stream: BinaryIO) -> str:
             return value
 
 
+def ask(sock: socket.socket, stream: BinaryIO, text: str) -> str:
+    """Return the last row's only value. Raises OSError."""
+    question = text.encode() + b"\0"
+    sock.sendall(b"Q" + struct.pack("!I", len(question) + 4) + question)
+    return read_answer(stream)
+
+
 def commit_rows(client: int, address: str, source: str, ledger: TextIO) -> None:
     """For ever."""
     number = 0
     while True:
         try:
-            sock, stream = _connect(address, source)
+            sock, stream = connect(address, source)
             with sock:
                 while True:
                     number += 1
-                    question = f"INSERT INTO t VALUES ({client}, {number}) RETURNING {_STARTED}".encode() + b"\0"
-                    sock.sendall(b"Q" + struct.pack("!I", len(question) + 4) + question)
-                    server = _ready(stream)
+                    server = ask(sock, stream, f"INSERT INTO t VALUES ({client}, {number}) RETURNING {_STARTED}")
                     ledger.write(f"{time.monotonic_ns()} {client} {number} {server}\n")
                     time.sleep(_THINK_S)
         except OSError as error:
