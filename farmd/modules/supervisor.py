@@ -349,6 +349,11 @@ class ModuleSupervisor:
         self._execute(self.machine.command(ModuleAction.RESTART) if is_stopped and self.machine.serves else [])
         self._retry_start()
 
+    def end_pause(self) -> None:
+        """Start an application now that waits for its next try, because what it lacked may be there again."""
+        if self.has_begun and self.machine.rests_for:
+            self._retry_start()
+
     def set_at_boot(self, policy: BootPolicy) -> None:
         """Set whether the module starts at boot on this node. This overrides module.toml until it is changed again."""
         self._file.write(replace(self._file.now, at_boot="" if policy is self.config.boot else policy))
