@@ -8,6 +8,7 @@ from contextlib import suppress
 from math import inf
 
 from farmd.base.errors import FarmError
+from farmd.base.lack import is_lack
 from farmd.checks.probe import CheckFailed, CheckNotRun, ComingBack, ModuleProbe
 from farmd.host import processes, systemd
 
@@ -63,6 +64,7 @@ class ServiceCheck(ModuleProbe):
         """
         lives = bool(self._pid and processes.find(self._pid))
         is_calm, self._is_calm = self._is_calm and lives, False
+        unit: systemd.UnitState | None = None
         try:
             async with asyncio.timeout(_ANSWER_S if lives else None):
                 if is_calm and await _RUNNING.has(self._unit):
@@ -76,7 +78,10 @@ class ServiceCheck(ModuleProbe):
                 not self._pid and systemd.present()
             ):  # A main process that has ended is a failure without systemd's word.
                 raise CheckNotRun(f"systemd does not say whether {self._unit} runs") from error
-            raise
+            if not (self._pid and is_lack(error)):
+                raise
+        if unit is None:  # Raised out here, because an error that a lack has led to counts as no result.
+            raise CheckFailed(f"the main process of {self._unit} has ended")
         self._pid = unit.main_pid
         self._daemons = unit.daemons
         changes = unit.active in ("activating", "deactivating") and unit.sub != "auto-restart"
