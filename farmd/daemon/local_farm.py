@@ -219,6 +219,7 @@ class LocalFarm:
         daemon.add(TimedSwaps(config, self._modules, nodes))
         if (mirrors := self._modules.mirrors) is not None:
             daemon.add(MirrorRenewal(config.me.name, mirrors, self._modules, nodes, emit))
+        self.report = engine.report
         self.absences = AbsenceWatch(config, engine.report)
         daemon.add(self.absences)
         daemon.add(ConnectionHistory(config, engine.report))

@@ -47,6 +47,7 @@ from farmd.daemon.changes.startup import examine, load_at_start, undo_unfit_edit
 from farmd.daemon.local_farm import LocalFarm
 from farmd.daemon.membership.join import ClusterAdmission
 from farmd.daemon.membership.lockout import RemovalWatch
+from farmd.daemon.membership.lost_members import LostMembers
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.mirrors.orphans import OrphanedMirrors
 from farmd.daemon.mirrors.status import ServerNames
@@ -228,6 +229,8 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
                 daemon.emit("configuration.edited", edit)
             raise
         daemon.farm = LocalFarm(configs, config, filter_, facts, daemon, nodes, private_ports)
+        if not waits:
+            daemon.add(LostMembers(config, daemon.farm.report, daemon.farm.absences, coordinator))
         folder.note_used(newest.config, files)
         record_mirror_ports(newest.config)
         daemon.farm.when_in_force(

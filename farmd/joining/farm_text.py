@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -128,7 +128,8 @@ def without_weight(text: str, name: str, file: str = "farm.toml") -> str:
 def with_servers_of(text: str, now: str) -> str:
     """Return the older farm.toml `text`, updated with members from the current farm.toml `now`.
 
-    Members that `text` lacks are added, and those whose number has changed are replaced. None is removed.
+    Members that `text` lacks are added, and those whose number has changed are replaced. None is removed, and
+    those are `lost` that are so now.
     """
     old = _members(text)
     for name, table in _members(now).items():
@@ -137,7 +138,13 @@ def with_servers_of(text: str, now: str) -> str:
             text = _with_profile(edit(text, Append(("member",), table, written)))
         elif table.get("number") != old[name].get("number"):
             text = edit(text, Set(_member_path(text, name), table))
-    return text
+    return with_lost(text, {name for name, table in _members(now).items() if table.get("lost")})
+
+
+def with_lost(text: str, lost: Collection[str]) -> str:
+    """Return the farm.toml `text` in which just the members called `lost` are marked as that."""
+    paths = {name: (*_member_path(text, name), "lost") for name in _members(text)}
+    return edit(text, *(Set(path, True) if name in lost else Remove(path) for name, path in paths.items()))
 
 
 def gone(text: str, now: str) -> set[str]:

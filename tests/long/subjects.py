@@ -45,7 +45,7 @@ _PACKAGE = (
     "servers/package servers/previous servers/repositories servers/second_python servers/updates"
 )
 _CONSOLE = "browser/* lab/nodes servers/console*"
-_DIAGNOSIS = "metrics/* released/* lab/doctor lab/stories servers/monitoring servers/recover"
+_DIAGNOSIS = "metrics/* released/* lab/doctor lab/stories servers/monitoring servers/recover servers/healing"
 
 SUBJECTS = {
     # What all others stand on.

@@ -28,7 +28,6 @@ from tests.servers.database import lose_power, must
 from tests.servers.shop import open_shop
 from tests.support.agreement import SLICE_S, WITHIN_S, Answer, false_greens, false_reds, have_failed_for_long
 
-HEAL_AFTER = "20s"
 _ASK_EVERY_S = 5
 _LONGEST_S = WITHIN_S + SLICE_S
 """A fault that still shows lasts so long, so that the minute can be judged."""
@@ -281,8 +280,7 @@ class Campaign:
 def run(faults, package, logs=None):
     """Yield the outcome of each of `faults`, until one does not heal."""
     with open_shop(package) as shop:
-        must(shop, "node1", "sed", "-i", rf's/^\[farm\]$/&\nheal_after = "{HEAL_AFTER}"/', "/etc/farmd/farm.toml")
-        must(shop, "node1", "farmctl", "apply", "--yes")
+        shop.shorten_wait()
         with Customers(shop) as customers, Monitor(shop) as monitor:
             campaign = Campaign(shop, customers, monitor, package, logs)
             for fault in faults:

@@ -83,6 +83,12 @@ class Shop(Servers):
         answers = {node: self.server(node).run(["sh", "-c", script]) for node in self.nodes}
         return "".join(f"--- {node}\n{done.stdout}{done.stderr}" for node, done in answers.items())
 
+    def shorten_wait(self):
+        """Make up for a node that has been gone for 20 seconds."""
+        must(self, "node1", "sed", "-i", r's/^\[farm\]$/&\nheal_after = "20s"/', "/etc/farmd/farm.toml")
+        must(self, "node1", "farmctl", "apply", "--yes")
+        self.wait_healthy()
+
     def join_fresh_server(self, package):
         """Add a server that has PostgreSQL, and let it join. Return its name."""
         node = self.add_server().name

@@ -191,7 +191,7 @@ def _build_config(file: FarmFile, path: FilePath, host_name: str) -> FarmConfig:
 
     Relative paths start at the folder of `path`. `host_name` names this node if `[node]` does not.
     """
-    from farmd.config.farm.validation import default_voters, group_names
+    from farmd.config.farm.validation import group_names, voters_of
 
     farm, node = file.farm, file.node
     numbered = sorted(file.member, key=lambda table: table.number)
@@ -217,7 +217,8 @@ def _build_config(file: FarmFile, path: FilePath, host_name: str) -> FarmConfig:
         port=farm.port,
         me=next(member for member in members if member.name == (node.name or host_name)),
         members=members,
-        voters=frozenset(ids[name] for name in farm.voters or default_voters(numbered)),
+        voters=frozenset(ids[name] for name in voters_of(file)),
+        lost=frozenset(table.name for table in numbered if table.lost),
         vips=tuple(vip.address for vip in file.vip),
         groups=tuple(Group(index, name) for index, name in enumerate(names)),
         rules=tuple(_build_rule(index, rule, names.index(rule.group)) for index, rule in enumerate(file.rule, start=1)),

@@ -348,6 +348,9 @@ class MemberTable(Table):
     """`"node"`, or `"witness"` for a node that only votes. A change resets the node's connections."""
     weight: Weight = 100
     """Its share of new clients, relative to the others. With 0 it gets none."""
+    lost: bool = False
+    """farmd writes this for a node that the cluster [does without](../explain/quorum.md#a-node-that-is-gone), and
+    removes it when the node is back. Such a node does not vote."""
 
 
 class VipTable(Table):

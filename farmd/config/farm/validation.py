@@ -8,7 +8,7 @@ from ipaddress import IPv4Address, IPv6Address
 from typing import TypeVar
 
 from farmd.base.phrases import counted, suggestion
-from farmd.config.farm.schema import FarmFile, MemberTable, RuleTable
+from farmd.config.farm.schema import FarmFile, RuleTable
 from farmd.config.farm.values import BEATS_PER_LEASE, HEARTBEAT_MS, LEASE_MS, MAX_VOTERS, Delivery, Profile
 from farmd.config.positions import EntryPart, Path, ValidationError
 from farmd.model.cluster.nodes import MAX_NODES, Role
@@ -65,13 +65,14 @@ def group_names(file: FarmFile) -> list[str]:
     return [DEFAULT_GROUP, *(group.name for group in file.group if group.name != DEFAULT_GROUP)]
 
 
-def default_voters(members: Sequence[MemberTable]) -> list[str]:
-    """Return the names of the default voters: all members, or in a large cluster the first `MAX_VOTERS`.
+def voters_of(file: FarmFile) -> list[str]:
+    """Return the names of the voters: those that `file` names, or else all members up to `MAX_VOTERS`.
 
-    Witnesses come first, then the nodes with the lowest numbers.
+    Witnesses come first, then the nodes with the lowest numbers. A member that is lost never votes.
     """
-    ranked = sorted(members, key=lambda member: (member.role is not Role.WITNESS, member.number))
-    return [member.name for member in ranked[:MAX_VOTERS]]
+    ranked = sorted(file.member, key=lambda member: (member.role is not Role.WITNESS, member.number))
+    lost = {member.name for member in ranked if member.lost}
+    return [name for name in file.farm.voters or [member.name for member in ranked] if name not in lost][:MAX_VOTERS]
 
 
 def _duplicates(entries: Iterable[tuple[Path, _V, str]]) -> Iterator[tuple[Path, _V, str]]:
@@ -206,6 +207,8 @@ def _voter_errors(file: FarmFile) -> Iterator[ValidationError]:
     """Yield errors for voters that are unknown, repeated or too many, and for witnesses that do not vote."""
     known = [member.name for member in file.member]
     voters_path: Path = ("farm", "voters")
+    if file.member and not voters_of(file):
+        yield ValidationError(("member",), "all voters are lost", "Remove `lost` from the nodes that run.")
     if file.farm.voters is None:
         witnesses = sum(member.role is Role.WITNESS for member in file.member)
         if witnesses > MAX_VOTERS:

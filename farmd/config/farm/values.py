@@ -243,6 +243,8 @@ class ClusterConfig:
     """Whether a routing daemon on each node announces the VIPs."""
     routing_socket: Path | None = None
     """That daemon's control socket; None: where FRR or BIRD usually has it."""
+    lost: frozenset[str] = frozenset()
+    """The names of the members that the cluster does without until they are back."""
     heal_after_s: float | None = HEAL_AFTER_S
     """How long a member must have been gone until the cluster makes up for it; None: never."""
 

@@ -40,6 +40,7 @@ from farmd.findings.catalogue.members import (
     NODE_JOINING,
     NODE_LEAVING,
     NODE_LEFT,
+    NODE_LOST,
     NODE_UNHEARD,
     NODE_UNREACHABLE,
     NODE_UNSEEN,
@@ -415,6 +416,8 @@ def _member_findings(
     """
     node = member["name"]
     match member["state"]:
+        case MemberState.FAILED | MemberState.UNSEEN | MemberState.LEFT if node in config.lost and not member["voter"]:
+            yield NODE_LOST(node=node, port=config.port)
         case MemberState.FAILED:
             yield NODE_FAILED(node=node, port=config.port)
         case MemberState.UNSEEN:

@@ -67,6 +67,11 @@ NODE_FAILED = error(
     runbook="node-lost",
     events=("member.failed",),
 )
+NODE_LOST = NODE_FAILED.variant(
+    text="{node} is gone, and the cluster does without it",
+    remedy="It takes its place again when it is back. If it never will be: farmctl node remove {node}",
+    severity=Severity.WARNING,
+)
 NODE_UNSEEN = warning("node-unseen", "{node} is unseen", NODE_FAILED.remedy, runbook="node-lost")
 NODE_JOINING = warning(
     "node-joining",
