@@ -455,12 +455,14 @@ class Stories(Controller):
         step = PlanStep("notify", f"{me} sends a test message to each recipient of [notify] in farm.toml", me)
         return Prepared(ChangePlan("Test the notifications", (step,)), self._send_test)
 
-    async def _send_test(self) -> Operation:
-        me = self._config.me.name
+    async def tell(self, text: str) -> None:
+        """Send the sentence `text`, which has no story, to the people who are notified."""
         now_ms = _now_ms()
-        draft = Draft("", "", (me,), now_ms, now_ms, ordered=True, is_over=True)
-        text = f"This is a test: {me} can tell you when something fails over"
+        draft = Draft("", "", (self._config.me.name,), now_ms, now_ms, ordered=True, is_over=True)
         await self._send(with_sentences(await self._compose(draft, ask=False), [text]))
+
+    async def _send_test(self) -> Operation:
+        await self.tell(f"This is a test: {self._config.me.name} can tell you when something fails over")
         if self._unsent:
             raise NOTIFICATION_TEST_FAILED.error(cause=self._unsent)
         return Operation(accepted=True, text="the test message was sent; see whether it arrives")
