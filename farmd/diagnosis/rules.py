@@ -131,6 +131,8 @@ def _of_this_node(status: FarmStatus) -> Iterator[Finding]:
 def _of_member(member: MemberData) -> Iterator[Finding]:
     """Yield findings if `member` is not up, or is unavailable in one of its groups."""
     name, state = member["name"], member["state"]
+    if member.get("lost"):
+        return
     if member["role"] == Role.NODE and state not in _GOOD_STATES:
         yield health.NODE_GONE(node=name) if state == MemberState.LEFT else health.NODE_NOT_UP(node=name, state=state)
         return

@@ -111,6 +111,8 @@ class MemberData(TypedDict):
     number: int
     role: str
     voter: bool
+    lost: NotRequired[bool]
+    """It is gone, and the cluster does without it."""
     self: bool
     state: str
     since: str | None

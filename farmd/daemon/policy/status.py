@@ -192,7 +192,7 @@ def _member(
     heard = None if peer is None or peer.state in SILENT else peer
     if heard is not None and heard.state is MemberState.DRAINING and not heard.connections:
         heard = None  # This zero is from before the drain. A node that has counted zero since is `drained`.
-    return MemberData(
+    data = MemberData(
         name=member.name,
         address=str(member.addresses[0]),
         number=member.id,
@@ -206,6 +206,9 @@ def _member(
         connections=None if heard is None else heard.connections,
         held_connections=None if heard is None else heard.held_connections,
     )
+    if member.name in config.lost and data["state"] in SILENT and not data["voter"]:
+        data["lost"] = True
+    return data
 
 
 def _shares(config: FarmConfig, report: EngineReport, member: Member, *, is_out: bool) -> Iterator[GroupShare]:
@@ -416,7 +419,7 @@ def _member_findings(
     """
     node = member["name"]
     match member["state"]:
-        case MemberState.FAILED | MemberState.UNSEEN | MemberState.LEFT if node in config.lost and not member["voter"]:
+        case _ if member.get("lost"):
             yield NODE_LOST(node=node, port=config.port)
         case MemberState.FAILED:
             yield NODE_FAILED(node=node, port=config.port)

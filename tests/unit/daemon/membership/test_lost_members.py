@@ -86,8 +86,9 @@ def test_in_a_large_cluster_the_next_member_gets_the_vote():
 def test_a_lost_member_is_a_problem_until_its_vote_is_not_needed(voters, severity):
     config = farms.parse(farm_toml(4, ["node3"]))
     seen = report(config, ["node3"], voters=frozenset(voters))
-    problems = farm_status(config, seen, seen.at_ns, LocalFacts(()))["problems"]
-    assert [problem["severity"] for problem in problems if problem["code"] == "node-failed"] == [severity]
+    status = farm_status(config, seen, seen.at_ns, LocalFacts(()))
+    assert [problem["severity"] for problem in status["problems"] if problem["code"] == "node-failed"] == [severity]
+    assert [member.get("lost", False) for member in status["members"]] == [False, False, severity == "warning", False]
 
 
 def test_a_rollback_changes_nobody_s_mark():
