@@ -241,6 +241,8 @@ def _build_config(file: FarmFile, path: FilePath, host_name: str) -> FarmConfig:
         declared_rules=frozenset(rule.name for rule in file.rule if rule.disposable or rule.replicated),
         bgp=farm.bgp,
         heal_after_s=farm.heal_after,
+        compare_every_s=farm.compare_every,
+        backed_up_elsewhere=tuple(farm.backed_up_elsewhere),
         routing_socket=None if node.routing_socket is None else folder / node.routing_socket,
     )
 
@@ -257,7 +259,9 @@ def _build_notify(file: FarmFile, folder: FilePath) -> Notify | None:
     if table is None:
         return None
     password_file = None if table.password_file is None else folder / table.password_file
-    return Notify(tuple(table.mail), table.smtp, table.sender or "", table.user, password_file, tuple(table.webhooks))
+    is_off = "mail" in table.model_fields_set and not table.mail
+    mail, webhooks = tuple(table.mail), tuple(table.webhooks)
+    return Notify(mail, table.smtp, table.sender or "", table.user, password_file, webhooks, is_off)
 
 
 def _health_listen(file: FarmFile) -> Listen | None:

@@ -23,6 +23,7 @@ from farmd.base.places import DEFAULT_SOCKET, DEFAULT_STATE_DIR
 from farmd.config import spellings
 from farmd.config.durations import parse_seconds
 from farmd.config.farm.values import (
+    COMPARE_EVERY_S,
     HEAL_AFTER_S,
     HEALTH_PORT,
     MEMBERSHIP_PORT,
@@ -45,7 +46,7 @@ from farmd.model.refusals import MAX_EXEMPT, ConnectionLimits
 
 MAX_ADDRESSES = 4
 """Heartbeat networks of one member."""
-_LEAST_HEAL_AFTER_S = 10
+_LEAST_DURATION_S = 10
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 _INTERFACE = re.compile(r"[^\s/:]{1,15}")
 _RANGE = re.compile(r"([0-9]{1,5})-([0-9]{1,5})")
@@ -226,9 +227,9 @@ def _validate_store(value: object) -> str:
     return text
 
 
-def _parse_heal_after(value: object) -> float | None:
+def _parse_duration_or_off(value: object) -> float | None:
     """Parse `value` as a duration in seconds, or "off" as None, or raise a validation error."""
-    hint = f'Write a duration of at least "{_LEAST_HEAL_AFTER_S}s", such as "30m", or "off".'
+    hint = f'Write a duration of at least "{_LEAST_DURATION_S}s", such as "30m", or "off".'
     if not isinstance(value, str) or value.strip().isdecimal():
         raise refuse(f"is {shown(value)}, not a duration with its unit", hint)
     if value == "off":
@@ -237,7 +238,7 @@ def _parse_heal_after(value: object) -> float | None:
         wait_s = parse_seconds(value)
     except ValueError as error:
         raise refuse(str(error), hint, "off" if spellings.word(value) == "off" else spellings.duration(value)) from None
-    if wait_s < _LEAST_HEAL_AFTER_S:
+    if wait_s < _LEAST_DURATION_S:
         raise refuse(f"is {shown(value)}, which is too short", hint)
     return wait_s
 
@@ -304,9 +305,14 @@ class FarmTable(Table):
     drain_deadline_s: Annotated[float, Field(gt=0, allow_inf_nan=False)] = 3600.0
     """How many seconds a connection may stay on a drained node. Other moves have no deadline. A shorter value also
     applies to drains under way."""
-    heal_after: Annotated[float | None, PlainValidator(_parse_heal_after)] = HEAL_AFTER_S
+    heal_after: Annotated[float | None, PlainValidator(_parse_duration_or_off)] = HEAL_AFTER_S
     """How long a node must have been gone until its mirrors get [another standby](../how-to/spare.md), or `"off"`. A
     drained node does not count as gone. Default: `"30m"`."""
+    compare_every: Annotated[float | None, PlainValidator(_parse_duration_or_off)] = COMPARE_EVERY_S
+    """How often the replicas of each mirror are [compared](../how-to/test-failover.md#compare-the-replicas), or
+    `"off"`. Default: `"7d"`."""
+    backed_up_elsewhere: list[Name] = []
+    """The modules and applications whose data you back up by other means, so that `status` has no note on them."""
 
 
 class NodeTable(Table):
@@ -477,7 +483,8 @@ class NotifyTable(Table):
     """`[notify]`: who is notified of failovers."""
 
     mail: list[Annotated[str, PlainValidator(_validate_mail)]] = []
-    """The recipients' addresses."""
+    """The recipients' addresses. Without a recipient or a webhook, messages go to root by the node's `sendmail`.
+    `mail = []` turns that off."""
     smtp: Annotated[tuple[str, int], PlainValidator(_parse_smtp_server)] = ("localhost", 25)
     """The mail server. farmd uses TLS on port 465, and wherever STARTTLS is offered. Default: `"localhost:25"`."""
     sender: Annotated[str, PlainValidator(_validate_mail)] | None = None

@@ -23,6 +23,7 @@ from farmd.model.refusals import ConnectionLimits, LimitedRules
 
 API_PORT = 4807
 HEAL_AFTER_S = 1800.0
+COMPARE_EVERY_S = 7 * 86400.0
 MEMBERSHIP_PORT = 4804
 """UDP port of the membership protocol unless the file says otherwise."""
 METRICS_PORT = 4805
@@ -199,6 +200,8 @@ class Notify:
     password_file: Path | None = None
     webhooks: tuple[str, ...] = ()
     """URLs, which may hold secrets."""
+    is_off: bool = False
+    """The file says `mail = []`, so root gets no mail either."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -247,6 +250,10 @@ class ClusterConfig:
     """The names of the members that the cluster does without until they are back."""
     heal_after_s: float | None = HEAL_AFTER_S
     """How long a member must have been gone until the cluster makes up for it; None: never."""
+    compare_every_s: float | None = COMPARE_EVERY_S
+    """How often the replicas of each mirror are compared; None: never."""
+    backed_up_elsewhere: tuple[str, ...] = ()
+    """The modules whose data people back up by other means."""
 
     @property
     def server(self) -> ServerConfig:

@@ -26,6 +26,8 @@ voters = ["node2", "node1", "third"]
 drop_without_rule = false
 drain_deadline_s = 90
 heal_after = "2h"
+compare_every = "off"
+backed_up_elsewhere = ["shop"]
 [node]
 name = "node2"
 interfaces = ["eth0", "eth1.5"]
