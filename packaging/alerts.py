@@ -69,8 +69,7 @@ WITHOUT_ALERT = codes(
     # Advice on a setup that works.
     balancing.FEW_ADDRESSES, engine.NO_REAL_TIME, engine.NO_PRIORITY, engine.MEMORY_NOT_LOCKED,
     network.NO_KERNEL_FENCE, network.ENGINE_WARNING, interfaces.NATIVE_MODE_UNFIT, timing.PAUSE_OUTLASTS_TIMING,
-    probes.NETWORK_SPLIT, footprint.STANDBY_VERSION_DIFFERS, footprint.WRITES_NOT_MIRRORED, modules.DATA_NOT_MIRRORED,
-    mirrors.LINK_LEAVES_MIRROR,
+    probes.NETWORK_SPLIT, footprint.STANDBY_VERSION_DIFFERS,
     # What farmd cannot test.
     host.PORT_UNTESTED, probes.UDP_UNPROBED, ocf.ROUTE_UNTRIED, trials.STANDBY_NOT_TRIED, balancing.NODE_LONG_UNTRIED,
     access_logs.ACCESS_LOG_SILENT, access_logs.ACCESS_LOG_NOT_UNDERSTOOD,

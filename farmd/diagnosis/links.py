@@ -13,6 +13,7 @@ from functools import cache
 from farmd.findings.catalogue import (
     access_logs,
     agent,
+    backups,
     balancing,
     bgp,
     configuration,
@@ -35,6 +36,7 @@ from farmd.findings.catalogue import (
     resync,
     runner,
     sync,
+    timers,
     traffic,
     updates,
     upload_folders,
@@ -81,7 +83,12 @@ PLANNED = TAKEN_OUT | UNDER_WAY | codes(
 )
 STANDBY_BEHIND = codes(mirrors.NOT_IN_SYNC, agent.PEER_LOST, agent.RESYNC_FAILED, host.MIRROR_PORT_CLOSED)
 """Both nodes of a mirror report these. The one to look at is the standby."""
-RISKS = STANDBY_BEHIND | codes(
+DATA_WARNINGS = codes(
+    backups.BACKUP_FAILED, timers.TIMER_FAILED, timers.TIMER_UNSCHEDULED, mirrors.LINK_LEAVES_MIRROR,
+    upload_folders.UPLOAD_STAYS_OPEN,
+)
+"""Data may be lost after these, but farmd cannot be sure. People are told, and the cluster stays healthy."""
+RISKS = STANDBY_BEHIND | DATA_WARNINGS | codes(
     members.NODE_UNSEEN, members.NO_SPARE_VOTE, modules.MODULE_NOT_SERVING, modules.STANDBY_TEST_FAILED
 )
 """Even as warnings, these mean that the next failure may not be survived."""
