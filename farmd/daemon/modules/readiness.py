@@ -53,7 +53,7 @@ from farmd.findings.catalogue.modules import (
     STANDBY_PORT_TAKEN,
 )
 from farmd.findings.finding import Finding
-from farmd.host import datafolders, systemd
+from farmd.host import datafolders, systemd, writes
 from farmd.host.net import listeners
 from farmd.model.answers import ProblemData
 from farmd.model.cluster.unavailability import Unavailability
@@ -264,6 +264,8 @@ class PairReadiness(Controller):
         """
         before = self._held
         self._held, lacking = await datafolders.ask("outside", *self._directories())
+        if self._config.pair and not self._needs_links:
+            self._held = [folder for folder in self._held if not writes.matches(folder, self._config.pair.local)]
         if before and not self._held:
             # Until a checkpoint, a recovery makes a dropped tablespace again, and fails without its folder.
             await ApplicationCheckpoint(self._config.services, lambda: None).write()
