@@ -50,6 +50,8 @@ static SSL_CTX *context_of(const struct mirror_tls_config *config, char *error, 
 		describe_failure(error, size, "the certificate of the mirror's authority (ca.pem) cannot be read");
 	} else {
 		SSL_CTX_set_verify(context, SSL_VERIFY_PEER | SSL_VERIFY_FAIL_IF_NO_PEER_CERT, NULL);
+		// A wrong clock must not stop a mirror: see farmd/base/net/tls.py.
+		X509_VERIFY_PARAM_set_flags(SSL_CTX_get0_param(context), X509_V_FLAG_NO_CHECK_TIME);
 		SSL_CTX_set_ciphersuites(context, "TLS_AES_128_GCM_SHA256:TLS_CHACHA20_POLY1305_SHA256");
 		// No session is resumed, so the server sends no tickets. Tickets would also mix with the acks.
 		SSL_CTX_set_num_tickets(context, 0);

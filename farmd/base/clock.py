@@ -10,10 +10,18 @@ from pathlib import Path
 
 from farmd.base.errors import KernelError
 
+CLOCK_SET = "clock.set"
+"""The type of the event that this node's wall clock has jumped."""
+
 
 def boot_ns() -> int:
     """Return CLOCK_BOOTTIME in nanoseconds. It is monotonic, and goes on during a suspend."""
     return time.clock_gettime_ns(time.CLOCK_BOOTTIME)
+
+
+def wall_lead_s() -> float:
+    """Return how far the wall clock is ahead of CLOCK_BOOTTIME. That changes only when the wall clock is set."""
+    return time.time() - boot_ns() / 1e9
 
 
 @cache

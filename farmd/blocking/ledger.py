@@ -111,6 +111,15 @@ class BlockLedger:
                     del newest[network]
         return self._running[0][0] if self._running else FOR_GOOD
 
+    def as_of(self, now_ns: int) -> BlockLedger:
+        """Return a ledger of the same changes, in which those run again that end after the earlier time `now_ns`."""
+        ledger = BlockLedger(unsaved=set(self.unsaved))
+        for change in self.changes.values():
+            ledger.merge(change, now_ns)
+        ledger.last_serial = self.last_serial
+        ledger.changed = self.changed | (self.blocked ^ ledger.blocked)
+        return ledger
+
     def since(self, serial: int) -> list[BlockChange]:
         """Return the changes after `serial`, the oldest first."""
         later = []

@@ -24,6 +24,7 @@ from farmd.model.refusals import BlockData, SourceKind
 
 _PAGE_CHANGES = 5000
 _PAGE_NETWORKS = 100_000
+_SET_BACK_NS = 60 * 10**9
 
 
 class ChangesPage(TypedDict):
@@ -53,6 +54,7 @@ class BlockReplica:
         self._saved_peers: dict[str, BlockPeer] = {}
         self._members = {host_network(address) for member in config.members for address in member.addresses}
         self._is_loaded = False
+        self._expired_ns = 0
         self.own_addresses: frozenset[PackedNetwork] = frozenset()
         self.own_networks: frozenset[PackedNetwork] = frozenset()
         self._passing: set[PackedNetwork] = set()
@@ -106,8 +108,13 @@ class BlockReplica:
         """End the blocks whose time is over. Returns the seconds until the next one ends; a huge
         number if none will.
         """
-        with self._locked_ledger() as ledger:
-            return (ledger.expire(time.time_ns()) - time.time_ns()) / 1e9
+        with self._locked_ledger():
+            now_ns = time.time_ns()
+            if now_ns < self._expired_ns - _SET_BACK_NS:  # A wrong clock has ended blocks, and forgotten old ones.
+                self._ledger = self._ledger.as_of(now_ns)
+                self._peers = {name: replace(peer, serial=0) for name, peer in self._peers.items()}
+            self._expired_ns = now_ns
+            return (self._ledger.expire(now_ns) - time.time_ns()) / 1e9
 
     def blocks(self) -> list[BlockData]:
         """Return all blocks and allowances, the oldest first."""

@@ -134,13 +134,19 @@ def belong_together(chain_pem: str, key_pem: str) -> bool:
 
 
 def is_good(certificate_pem: str, authority_pem: str, address: str) -> bool:
-    """Return whether `certificate_pem` was issued by `authority_pem` for `address`, and is not yet due for renewal."""
+    """Return whether `certificate_pem` was issued by `authority_pem` for `address`, and is not yet due for renewal.
+
+    One that a wrong clock has dated ahead is due. A time before the authority's own shows that the clock is wrong now.
+    """
     from cryptography import x509
     from cryptography.exceptions import InvalidSignature
 
     try:
         parsed = x509.load_pem_x509_certificate(certificate_pem.encode())
-        parsed.verify_directly_issued_by(x509.load_pem_x509_certificate(authority_pem.encode()))
+        authority = x509.load_pem_x509_certificate(authority_pem.encode())
+        parsed.verify_directly_issued_by(authority)
+        if authority.not_valid_before_utc <= datetime.now(UTC) < parsed.not_valid_before_utc:
+            return False
         names = parsed.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         parsed.extensions.get_extension_for_class(x509.ExtendedKeyUsage)  # Those of release 80bd2e1d have none.
         addresses = names.get_values_for_type(x509.IPAddress)

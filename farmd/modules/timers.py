@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Set
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
+from statistics import median_low
 
 from farmd.modules.single_owner import PATIENCE_S
 
@@ -203,8 +204,11 @@ class TimerMachine:
         self.memory = memory
 
     def set_schedule(self, schedule: str, wall_s: float) -> None:
-        """Set the timer's `schedule`. The times of a new one count from `wall_s` on."""
-        if schedule != self.memory.schedule:
+        """Set the timer's `schedule`. The times of a new one count from `wall_s` on.
+
+        So do those of a schedule that a wrong clock has dated ahead.
+        """
+        if schedule != self.memory.schedule or self.memory.since_s > wall_s + _SKEW_S:
             self.memory = replace(self.memory, schedule=schedule, since_s=int(wall_s))
 
     @property
@@ -316,6 +320,15 @@ class TimerMachine:
         """Record the new state of this node's own `run`."""
         self.memory = replace(self.memory, own=run if run.is_open else None, boot=self._boot)
         self.merge(run)
+
+
+def agreed_time(wall_s: float, clocks_s: Collection[float]) -> float:
+    """Return this node's time `wall_s`, unless it is ahead of most nodes' `clocks_s`; then theirs.
+
+    A run for a time that has not come would settle all times before it, also when the clock is right again.
+    """
+    usual_s = median_low([wall_s, *clocks_s])
+    return usual_s if wall_s > usual_s + _SKEW_S else wall_s
 
 
 def _may_hide_a_job(claim: TimerRun, quorum: TimerQuorum, answers: Mapping[str, TimerRun | None]) -> bool:

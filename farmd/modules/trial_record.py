@@ -81,8 +81,11 @@ class TrialRecord:
         """
         if not self.is_automatic:
             return self
+        if not 0 <= now_s - self.began_s < _DAY_S:  # The clock was set meanwhile.
+            return replace(self, rested_s=0.0)
         rest_s = _REST_FACTOR * max(now_s - self.began_s, _LEAST_COST_S)
-        return replace(self, rested_s=min(max(self.rested_s, self.began_s) + rest_s, now_s + _DAY_S))
+        owed_s = self.rested_s if self.rested_s <= now_s + _DAY_S else 0.0  # Only a wrong clock has said more.
+        return replace(self, rested_s=min(max(owed_s, self.began_s) + rest_s, now_s + _DAY_S))
 
     def passed(self, now_s: float, text: str) -> TrialRecord:
         """Return the drill record after a drill that has passed at `now_s`. `text` describes its result."""

@@ -21,7 +21,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TypeVar
 
-from farmd.base.clock import boot_ns
+from farmd.base.clock import boot_ns, wall_lead_s
 from farmd.base.errors import reason_and_file
 from farmd.base.net.codec import to_json
 from farmd.host.landlock import restrict_writes
@@ -179,9 +179,10 @@ def _repeat(call: Callable[[], _T], folder: OwnedFolder, program: syncthing.Sync
 
 
 def _keep_expiring() -> None:
-    """Delete old versions of files again and again."""
+    """Delete old versions of files again and again. A clock that jumps ahead deletes none early."""
+    lead_s = wall_lead_s()
     while True:
         began_s = time.monotonic()
         with suppress(OSError):
-            kept.delete_expired(time.time())
+            kept.delete_expired(min(time.time(), boot_ns() / 1e9 + lead_s))
         time.sleep(max(_EXPIRY_S, (time.monotonic() - began_s) * _EXPIRY_FACTOR))

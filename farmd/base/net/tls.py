@@ -7,6 +7,10 @@ import ssl
 from functools import lru_cache
 from pathlib import Path
 
+_NO_CHECK_TIME = 0x200000
+"""OpenSSL's X509_V_FLAG_NO_CHECK_TIME. Nodes ignore the dates of each other's certificates, so that a wrong clock stops
+no mirror. The dates protect nothing: every node can issue certificates, and one is locked out by a new authority."""
+
 
 def public() -> ssl.SSLContext:
     """Return a TLS client context for servers outside the cluster, which trusts the system's authorities."""
@@ -36,6 +40,7 @@ def signed_by(authority_pem: str) -> ssl.SSLContext:
     """Return a TLS 1.3 client context that trusts only the cluster's authority `authority_pem`. Callers share it."""
     context = ssl.create_default_context(cadata=authority_pem)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.verify_flags |= _NO_CHECK_TIME
     return context
 
 
@@ -56,6 +61,7 @@ def mutual(certificate: Path, key: Path, authority: Path, *, is_server: bool) ->
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.verify_mode = ssl.CERT_REQUIRED
+    context.verify_flags |= _NO_CHECK_TIME
     context.load_cert_chain(certificate, key)
     context.load_verify_locations(authority)
     return context

@@ -11,6 +11,7 @@ import asyncio
 from contextlib import suppress
 from functools import partial
 
+from farmd.base.clock import CLOCK_SET
 from farmd.base.errors import writing
 from farmd.base.places import CERTIFICATE, KEY, NAMED, NAMED_KEY
 from farmd.config.farm.values import FarmConfig
@@ -33,6 +34,7 @@ class ServerCertificate(Controller):
 
     name = "certificate"
     every_s = 3600.0
+    wakes_on = (CLOCK_SET,)
     tolerates = ()
 
     def __init__(self, config: FarmConfig, emit: EmitEvent) -> None:

@@ -9,6 +9,7 @@ from bisect import bisect_right
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 
@@ -45,6 +46,7 @@ from farmd.modules.timers import (
     TimerMemory,
     TimerQuorum,
     TimerRun,
+    agreed_time,
 )
 
 _PATH = "/v1/timer-runs"
@@ -177,6 +179,8 @@ class ModuleTimers(Controller):
             if not memory.schedule and memory.newest and memory.newest.due_s > time.time() - LATE_S:
                 self._core(key)
         self._owned: set[str] = set()
+        self._clocks_s: list[float] = []
+        """The times in the other nodes' last answers."""
 
     async def step(self) -> StepResult:
         """Follow this node's jobs, start those that are due, and return the findings of the timers that it owns."""
@@ -185,9 +189,10 @@ class ModuleTimers(Controller):
             return StepResult(again_s=UNTIL_WOKEN)
         self._quorum.observe(time.monotonic(), time.time(), await self._members())
         for timer in self._timers:
+            timer.core.set_schedule(timer.config.schedule, time.time())
             self._follow_stop(timer)
             await self._follow_job(timer)
-            await self._update_due(timer)
+            await self._update_due(timer, time.time())
         with suppress(OSError):  # The findings say what is missed.
             await self._save()
             await self._run_due()
@@ -252,10 +257,10 @@ class ModuleTimers(Controller):
                 await self._save()
                 await systemd.stop_and_forget(timer.config.service, _IDLE_S)
 
-    async def _update_due(self, timer: _LocalTimer) -> None:
-        """Work out which times of `timer` follow its newest run."""
+    async def _update_due(self, timer: _LocalTimer, wall_s: float) -> None:
+        """Work out which times of `timer` follow its newest run, and have come at `wall_s`."""
         try:
-            timer.due = await timer.times.due(timer.core.settled_s, time.time(), timer.core.memory.pauses)
+            timer.due = await timer.times.due(timer.core.settled_s, wall_s, timer.core.memory.pauses)
             timer.unscheduled = ""
         except FarmError as error:
             timer.due, timer.unscheduled = DueTimes(), error.cause
@@ -270,17 +275,17 @@ class ModuleTimers(Controller):
         answers = await self._exchange(told)
         for timer in told:
             timer.has_news = False
-            await self._update_due(timer)
+            await self._update_due(timer, wall_s := agreed_time(time.time(), self._clocks_s))
             if timer in owned and _may_start(timer.supervisor):
                 before = timer.core.memory
-                timer.core.plan(time.time(), timer.due, quorum, answers)
+                timer.core.plan(wall_s, timer.due, quorum, answers)
                 timer.has_news = timer.core.memory != before
         if claimed := [timer for timer in told if timer.has_news or timer.core.claim]:
             answers = await self._exchange(claimed)
             for timer in (timer for timer in claimed if timer.supervisor.has_begun):  # A claim may outlast a boot.
-                await self._update_due(timer)
+                await self._update_due(timer, wall_s := agreed_time(time.time(), self._clocks_s))
                 stored = {node: runs.get(timer.key) for node, runs in answers.items()}
-                timer.has_news = timer.core.begin(time.time(), timer.due, quorum, stored)
+                timer.has_news = timer.core.begin(wall_s, timer.due, quorum, stored)
                 if timer.has_news:
                     await self._start_job(timer)
         await self._save()
@@ -312,10 +317,12 @@ class ModuleTimers(Controller):
         me, members = self._config.me, self._quorum.members
         peers = {member.id for member in self._config.members if member.name in members and member != me}
         answers = {me.name: own}
+        self._clocks_s = []
         for node, answer in (await self._nodes.call_all("POST", _PATH, _body(own), only=peers)).items():
             if not isinstance(answer, FarmError):
                 answers[node] = from_json(_Runs, answer.data["runs"])
                 self._merge(answers[node])
+                self._clocks_s.append(datetime.fromisoformat(answer.generated_at).timestamp())
         return answers
 
     async def _store_runs(self, *, runs: dict[str, Any]) -> Mapping[str, Any]:

@@ -11,6 +11,7 @@ from itertools import cycle
 
 from starlette.requests import Request
 
+from farmd.base.clock import CLOCK_SET
 from farmd.base.errors import FarmError, reason
 from farmd.base.phrases import listed
 from farmd.blocking.command import BlockBody, BlockCommand, block_plan, carry_out, checked
@@ -46,7 +47,7 @@ class ClientBlocks(Controller):
     """
 
     name = "blocks"
-    wakes_on = (EventType.VIEW_STARTED,)
+    wakes_on = (EventType.VIEW_STARTED, CLOCK_SET)
     tolerates = (FarmError, OSError, RuntimeError)  # Out of descriptors or threads.
 
     def __init__(

@@ -3,9 +3,11 @@
 
 import random
 import sqlite3
+import time
 from base64 import b64encode
 from contextlib import closing
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
@@ -172,3 +174,17 @@ def test_an_ended_block_overrules_an_older_one_from_a_clock_that_is_ahead_until_
 
     ledger.expire(1000 + REMEMBERED_NS)
     assert [change.by for change in ledger.changes.values()] == ["bob"]
+
+
+@pytest.mark.parametrize("ahead_days", [1, 1000])
+def test_blocks_that_a_wrong_clock_has_ended_are_back_when_it_is_right(start, monkeypatch, ahead_days):
+    replicas = [start(number) for number in range(2)]
+    replicas[0].block(BlockOrder(ANN, "ann", {NETWORKS[0]}, for_s=3600))
+    fetch(replicas, 1, 0)
+    with monkeypatch.context() as wrong:
+        wrong.setattr(replica_module, "time", Mock(time_ns=lambda: time.time_ns() + ahead_days * 86400 * 10**9))
+        replicas[1].expire()
+        assert replicas[1].count == 0
+    replicas[1].expire()
+    fetch(replicas, 1, 0)
+    assert (replicas[1].count, listed(replicas[1])) == (1, {NETWORKS[0]})
