@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from farmd.compat.subjects import subject_of
 from farmd.diagnosis.serving import Serving, is_about_rule, serving
@@ -15,6 +15,7 @@ from farmd.model.cluster.unavailability import Unavailability
 
 if TYPE_CHECKING:
     from farmd.model.answers import FarmStatus, ProblemData
+    from farmd.model.mirror.agent_status import AgentStatus
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -84,7 +85,7 @@ class AskedCluster:
         return list(self.view.get("pairs", {}).get(service.name, service.replicas)) if service else []
 
     def reported(self) -> Iterator[ObservedFinding]:
-        """Yield the problems from all nodes' statuses.
+        """Yield the problems from all nodes' statuses, without guesses about a node that has given none.
 
         A problem that names no node is about the node that reports it.
         """
@@ -94,7 +95,30 @@ class AskedCluster:
                 probed = {rule["group"] for rule in self.view["rules"] if is_about_rule(problem, rule)}
                 services = subject.services or tuple(sorted(probed))
                 if not self.is_being_set_up(services):
-                    yield ObservedFinding(problem, Subject(subject.nodes or (node,), services, subject.resource), node)
+                    whole = Subject(subject.nodes or (node,), services, subject.resource)
+                    yield self.without_guess(ObservedFinding(problem, whole, node))
+
+    def without_guess(self, observation: ObservedFinding) -> ObservedFinding:
+        """Return `observation`, or what is really known if it says that a mirror has no primary, and may be wrong.
+
+        A replica without a connection cannot see the primary. If that has the clients and has given no status, nothing
+        says that it is down, and a promotion would lose its commits.
+        """
+        subject, node = observation.subject, observation.reporter
+        service = self.services.get(subject.services[0]) if subject.services else None
+        if service is None or node not in service.replicas or service.replicas[node]["serving"]:
+            return observation
+        unasked = [other for other in service.nodes if other not in self.statuses]
+        peer = cast("AgentStatus", service.replicas[node]).get("peer")
+        if not unasked or peer is None or peer["connected"]:
+            return observation
+        from farmd.findings.catalogue import health, mirrors, modules  # Seldom needed.
+        from farmd.findings.catalogue.unasked import REPLICA_WITHOUT_PEER
+
+        if not observation.is_a(mirrors.NO_PRIMARY, health.MIRROR_UNUSABLE, modules.MODULE_WAITS):
+            return observation
+        known = REPLICA_WITHOUT_PEER(mirror=service.name, server=node, other=unasked[0])
+        return replace(ObservedFinding.of(known), reporter=node)
 
     def is_being_set_up(self, services: Collection[str]) -> bool:
         """Return whether there are `services`, and a running operation is setting all of them up."""

@@ -185,10 +185,13 @@ def _state_for_cause(cause: ProblemCause, *, serves: bool) -> NodeStanding | Non
     """
     from farmd.diagnosis.links import STANDBY_BEHIND  # Only where there is a cause.
     from farmd.findings.catalogue.backups import BACKUP_OVERDUE
+    from farmd.findings.catalogue.unasked import CLOCK_WRONG, NODE_UNASKED
 
     if cause.code in STANDBY_BEHIND:
         return None if serves else NodeStanding.BEHIND
     if BACKUP_OVERDUE.matches(cause.problem):  # The primary only reports it.
+        return None
+    if NODE_UNASKED.matches(cause.problem) or CLOCK_WRONG.matches(cause.problem):  # Says nothing about the service.
         return None
     if NODE_SLOW.matches(cause.problem):
         return NodeStanding.SLOW

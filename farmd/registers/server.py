@@ -24,6 +24,7 @@ from pathlib import Path
 from farmd.base.errors import FarmError, reason, reason_and_file
 from farmd.base.net.accepting import BACKLOG, Acceptor
 from farmd.base.net.rpc_format import Message, answer_line
+from farmd.base.net.segments import use_small_segments
 from farmd.base.service_manager import feed_watchdog
 from farmd.channel.keys import WITNESS, Keys, check_name, node_name
 from farmd.config.farm.values import MOST_SLACK
@@ -166,6 +167,7 @@ async def _run(listen: tuple[str, int], server: RegisterServer, keys: Keys) -> N
     family = socket.AF_INET6 if ":" in listen[0] else socket.AF_INET
     with socket.create_server(listen, family=family, backlog=BACKLOG) as listener:
         listener.setblocking(False)
+        use_small_segments(listener)  # A node that loses large frames must still get through the TLS handshake.
         sys.stderr.write(f"registers: listening on {listen[0]}:{listen[1]}\n")
         sys.stderr.flush()
         living = asyncio.create_task(feed_watchdog(MOST_SLACK))  # It outlives changes of the timing.

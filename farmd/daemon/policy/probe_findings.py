@@ -108,20 +108,25 @@ class ProbeMeanings:
         return by_group
 
     def to_leave(
-        self, report: EngineReport, worse: Collection[int], of_peers: Mapping[NodeId, Collection[int]]
+        self,
+        report: EngineReport,
+        worse: Collection[int],
+        of_peers: Mapping[NodeId, Collection[int]],
+        lossy: Mapping[int, Finding] | None = None,
     ) -> dict[str, Finding]:
         """Return by name the modules with one owner that another node would serve better, each with the reason.
 
         `worse` are the probe subjects that fail on this node and pass on another. `of_peers` has the failing subjects
         of each peer. The other node must be able to run the module now, and fail no probe of it. Otherwise two nodes
-        that each lack another port would both make way.
+        that each lack another port would both make way. `lossy` has the groups for which this node alone loses
+        large frames.
         """
         me = self._config.me.id
         undrained = report.view.members - report.view.drained if report.view else frozenset()
         others = [node for node in self._config.nodes if node.id in undrained and node.id != me]
         return {
             self._single[group].name: finding
-            for group, finding in self.cut_off(me, worse).items()
+            for group, finding in {**(lossy or {}), **self.cut_off(me, worse)}.items()
             if group in self._single
             and any(
                 self._single[group].is_on(node.name)

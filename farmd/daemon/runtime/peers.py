@@ -6,10 +6,11 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import socket
 import ssl
 import time
-from collections.abc import Collection, Mapping
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Collection, Mapping
+from contextlib import asynccontextmanager, suppress
 from ipaddress import ip_address
 from typing import Any
 from urllib.parse import unquote
@@ -20,8 +21,9 @@ from starlette.responses import Response
 from farmd.access import authenticator, passes
 from farmd.base.errors import BadRequest, FarmError
 from farmd.base.net import tls
-from farmd.base.net.http_client import HttpAnswer, HttpLine, StreamPair
+from farmd.base.net.http_client import HttpAnswer, HttpLine, StreamPair, exchange
 from farmd.base.net.httpd import read_bytes
+from farmd.base.net.segments import use_small_segments
 from farmd.client import Answer, read_answer
 from farmd.cluster.engine.settings.key_file import read_key_file
 from farmd.config.farm.keyring import KeyRing
@@ -40,6 +42,7 @@ from farmd.findings.catalogue.api import (
 from farmd.findings.catalogue.configuration import KEY_FILE_MISSING, REKEY_UNFINISHED
 from farmd.joining.caller import PORT, unreachable
 from farmd.model.cluster.nodes import NodeId
+from farmd.model.network.rules import Address
 from farmd.model.runtime.callers import AccessRole, Caller
 from farmd.revisions.files import AUTHORITY
 
@@ -69,6 +72,8 @@ class ClusterNodes(Controller):
         self._ring = ring
         self._idle: dict[str, list[tuple[HttpLine, float]]] = {}
         """Connections that can be used again, and since when, by node."""
+        self.on_unanswered: Callable[[str], None] = lambda _: None
+        """Called with the name of a node that could not be reached, or has not answered in time."""
 
     @property
     def others(self) -> list[str]:
@@ -155,6 +160,17 @@ class ClusterNodes(Controller):
         names = [member.name for member in self._config.members if only is None or member.id in only]
         return dict(zip(names, await asyncio.gather(*map(call_node, names)), strict=True))
 
+    async def probe_status(self, member: Member, within_s: float, *, has_small_segments: bool) -> HttpAnswer:
+        """Request the status of `member` over a new connection, and return the raw answer. Raises FarmError.
+
+        All other requests have small segments, so that nodes can be asked while they lose large frames.
+        """
+        method, path = "GET", "/v1/status"
+        headers = self._headers(_SERVER, method, path, b"", within_s)
+        async with self._limited(member, within_s):
+            connection = await self._connect(member, has_small_segments=has_small_segments)
+            return await exchange(connection, method, path, headers)
+
     async def _forward(self, request: Request) -> Response:
         """Pass a request on to the node that its path names, and return that node's answer unchanged."""
         if (body := await read_bytes(request, _MOST_BYTES)) is None:
@@ -181,19 +197,26 @@ class ClusterNodes(Controller):
         `operation` is the ident of the planned operation that asks, whose lock must not refuse it there.
         Raises FarmError if `member` cannot be reached, or does not answer within `within_s`.
         """
+        headers = self._headers(caller, method, path, body, within_s)
+        headers |= {"Farmd-Operation": operation} if operation else {}
+        async with self._limited(member, within_s):
+            return await self._ask(member, method, path, headers, body)
+
+    def _headers(self, caller: Caller, method: str, path: str, body: bytes, within_s: float) -> dict[str, str]:
         request_digest = passes.digest(method, path, body)
         signed_pass = passes.issue(self._ring, caller.on(self._config.me.name), time.time(), request_digest)
-        headers = authenticator.header(signed_pass) | {
-            "Content-Type": "application/json",
-            "Farmd-Within": f"{within_s:g}",
-        }
-        headers |= {"Farmd-Operation": operation} if operation else {}
+        return authenticator.header(signed_pass) | {"Content-Type": "application/json", "Farmd-Within": f"{within_s:g}"}
+
+    @asynccontextmanager
+    async def _limited(self, member: Member, within_s: float) -> AsyncIterator[None]:
+        """Give a request to `member` the time `within_s`, and turn its timeout or OSError into a FarmError."""
         try:
             async with asyncio.timeout(within_s):
-                return await self._ask(member, method, path, headers, body)
-        except TimeoutError as error:
-            raise PEER_TIMED_OUT.error(node=member.name, within_s=within_s) from error
+                yield
         except OSError as error:
+            self.on_unanswered(member.name)
+            if isinstance(error, TimeoutError):
+                raise PEER_TIMED_OUT.error(node=member.name, within_s=within_s) from error
             raise unreachable(member.name, error) from error
 
     async def _ask(self, member: Member, method: str, path: str, headers: Mapping[str, str], body: bytes) -> HttpAnswer:
@@ -224,7 +247,7 @@ class ClusterNodes(Controller):
             line.close()
         return await send_over(HttpLine(await self._connect(member)))
 
-    async def _connect(self, member: Member) -> StreamPair:
+    async def _connect(self, member: Member, *, has_small_segments: bool = True) -> StreamPair:
         """Open a TLS connection to farm-web at the first address of `member` that answers. Raises OSError.
 
         For this node itself, connects to the local API socket. A node's certificate always names its first address.
@@ -235,14 +258,13 @@ class ClusterNodes(Controller):
         # While keys change, the peer accepts commands only from members' addresses (`may_administer`): bind to ours.
         local_addresses = self._config.me.addresses if len(self._ring.keys) > 1 else ()
         for number, address in enumerate(member.addresses):
+            source = local_addresses[number] if number < len(local_addresses) else None
             try:
+                context = self._tls()
                 async with asyncio.timeout(_CONNECT_S):
+                    sock = await _connected(address, source, has_small_segments=has_small_segments)
                     return await asyncio.open_connection(
-                        str(address),
-                        PORT,
-                        ssl=self._tls(),
-                        server_hostname=str(member.addresses[0]),
-                        local_addr=(str(local_addresses[number]), 0) if number < len(local_addresses) else None,
+                        sock=sock, ssl=context, server_hostname=str(member.addresses[0])
                     )
             except OSError as error:  # includes TimeoutError
                 failed = error
@@ -263,6 +285,23 @@ class ClusterNodes(Controller):
             names = ", ".join(other.name for other in self._config.members)
             raise NO_SUCH_NODE.error(name=name, names=names)
         return member
+
+
+async def _connected(address: Address, source: Address | None, *, has_small_segments: bool) -> socket.socket:
+    """Return a TCP connection to farm-web at `address`, from `source` if that is given. Raises OSError."""
+    family = socket.AF_INET if address.version == 4 else socket.AF_INET6
+    sock = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)  # asyncio sets TCP_NODELAY by the protocol.
+    try:
+        sock.setblocking(False)
+        if has_small_segments:
+            use_small_segments(sock)
+        if source is not None:
+            sock.bind((str(source), 0))
+        await asyncio.get_running_loop().sock_connect(sock, (str(address), PORT))
+    except BaseException:
+        sock.close()
+        raise
+    return sock
 
 
 def _parse_timeout(text: str) -> float:

@@ -83,3 +83,26 @@ PACKETS_LOST_BETWEEN = PACKETS_LOST.variant(
     text="packets get lost on {interface} between {server} and {other}: about {percent}% of the probes get no answer",
     remedy="Check the cable and switch port of both, and `ip -s link show {interface}`",
 )
+LARGE_FRAMES_LOST = error(
+    "large-frames-lost",
+    "{peer} loses frames of {size} bytes on {interface}, while small ones pass and other nodes lose none: uploads and "
+    "long answers hang there",
+    "Give the switch port, VLAN or tunnel of {peer} an MTU of {size}, or lower the MTU of {interface} to what they "
+    "carry. Meanwhile its clients go to another node if one can take them",
+    runbook="some-clients-fail",
+    logged_as="host.trouble",
+)
+LARGE_FRAMES_LOST_BETWEEN = LARGE_FRAMES_LOST.variant(
+    text="frames of {size} bytes get lost on {interface} between {peer}, while small ones pass: uploads and long "
+    "answers may hang",
+    remedy="Give their switch ports, VLAN or tunnel an MTU of {size}, or lower the MTU of {interface} to what they "
+    "carry. farmd cannot tell that one node is at fault, and moves no clients: `farmctl drain NODE` does",
+)
+LARGE_PACKETS_LOST = error(
+    "large-packets-lost",
+    "full-size TCP segments get lost between {peer}, while small ones pass",
+    "A link between them has a smaller MTU, and no ICMP message says so. Raise that MTU, let ICMP through, or lower "
+    "the MTU of the nodes' interfaces or routes",
+    runbook="some-clients-fail",
+    logged_as="node.unasked",
+)

@@ -23,6 +23,9 @@ _REACHABLE = 0x02
 _HAS_ANSWERED = _REACHABLE | 0x04 | 0x08 | 0x10
 """Also STALE, DELAY and PROBE."""
 _MOST_ENTRIES = 1024
+_PATH_MTU = {4: (socket.IPPROTO_IP, 14), 6: (socket.IPPROTO_IPV6, 24)}
+"""IP_MTU and IPV6_MTU."""
+_DISCARD_PORT = 9
 
 Networks = Mapping[InterfaceFacts, Sequence[IPv4Interface | IPv6Interface]]
 """This host's own addresses, by interface."""
@@ -42,6 +45,16 @@ def links_of(vip: Address, networks: Networks) -> list[InterfaceFacts]:
     return [
         link for link, link_addresses in networks.items() if any(vip in address.network for address in link_addresses)
     ] or list(networks)
+
+
+def path_mtu(address: Address) -> int:
+    """Return the size of the largest packet that this host sends to `address`; 0 if unknown. Sends nothing."""
+    try:
+        with socket.socket(socket.AF_INET if address.version == 4 else socket.AF_INET6, socket.SOCK_DGRAM) as route:
+            route.connect((str(address), _DISCARD_PORT))
+            return route.getsockopt(*_PATH_MTU[address.version])
+    except OSError:
+        return 0
 
 
 def neighbours() -> dict[Address, bytes]:

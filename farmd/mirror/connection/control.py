@@ -12,6 +12,7 @@ from collections.abc import Callable
 
 from farmd.base.errors import reason
 from farmd.base.net.rpc_format import Message
+from farmd.base.net.segments import segment_bytes
 from farmd.channel.framing import HEADER_BYTES, Framing
 
 MAX_BYTES = 256 * 1024
@@ -43,6 +44,13 @@ class Control:
             info = self._writer.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _MIN_RTT.size)
             return int(_MIN_RTT.unpack(info)[0]) / 1000
         return None
+
+    @property
+    def segment_bytes(self) -> int:
+        """The size of the largest TCP segment that this connection sends; 0 if it is closed."""
+        with contextlib.suppress(OSError, AttributeError):
+            return segment_bytes(self._writer.get_extra_info("socket"))
+        return 0
 
     def send_message(self, message: Message) -> None:
         """Send `message` to the peer, after all earlier messages. If the connection breaks, `listen` reports that."""
