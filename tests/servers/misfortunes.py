@@ -7,8 +7,10 @@ import signal
 import struct
 import subprocess
 import tempfile
+from functools import partial
 from pathlib import Path
 
+from farmd.host.net import ethtool
 from farmd.lab import netns
 
 _CGROUPS = Path("/sys/fs/cgroup")
@@ -21,6 +23,8 @@ _GONE = (ProcessLookupError, FileNotFoundError)
 @contextlib.contextmanager
 def lost_large_frames(lab, node, above=1400):
     """The switch drops the node's large frames in both directions, as behind a tunnel."""
+    for host in lab.plan.members:  # Else veth hands the switch many segments as one packet, which no wire does.
+        netns.in_namespace(host.namespace, partial(ethtool.switch, host.links[0].device, ethtool.TX_CHECKSUM, False))
     port = lab.plan.host(node).links[0].port
     drops = "".join(f'{way} "{port}" meta length > {above} drop; ' for way in ("iifname", "oifname"))
     netns.nft(lab.plan.switch, f"table bridge mtu {{ chain big {{ type filter hook forward priority -9; {drops}}}; }}")

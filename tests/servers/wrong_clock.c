@@ -7,6 +7,7 @@
 #include <fcntl.h>
 #include <stdint.h>
 #include <sys/mman.h>
+#include <sys/socket.h>
 #include <sys/time.h>
 #include <sys/timerfd.h>
 #include <time.h>
@@ -55,6 +56,19 @@ time_t time(time_t *now)
 	if (now)
 		*now = exact.tv_sec;
 	return exact.tv_sec;
+}
+
+// The kernel's stamps on heartbeats. By the true time, each would seem to have waited as long as this clock is ahead.
+ssize_t recvmsg(int socket, struct msghdr *message, int flags)
+{
+	NEXT(recvmsg);
+	ssize_t length = next(socket, message, flags);
+	if (length < 0)
+		return length;
+	for (struct cmsghdr *part = CMSG_FIRSTHDR(message); part; part = CMSG_NXTHDR(message, part))
+		if (part->cmsg_level == SOL_SOCKET && part->cmsg_type == SCM_TIMESTAMPNS)
+			((struct timespec *)CMSG_DATA(part))->tv_sec += *ahead_s;
+	return length;
 }
 
 // systemd's timers. Only a deadline on the wall clock lies between 2001 and 2096.
