@@ -55,6 +55,7 @@ from farmd.daemon.modules.removals import ModuleRemovals
 from farmd.daemon.modules.restores import RestoreRoutes
 from farmd.daemon.modules.stand_down import StandDown, stop_without_daemon
 from farmd.daemon.modules.upload_agents import FormerUploadFolders
+from farmd.daemon.network.peer_watch import PeerWatch
 from farmd.daemon.network.private_ports import PrivatePorts
 from farmd.daemon.network.proxied_servers import FormerProxiedServers
 from farmd.daemon.network.setup import clear_host, purge_host, purge_or_log, set_up, set_up_unfiltered
@@ -189,6 +190,7 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
     coordinator.before_missed_changes, coordinator.after_change = removals.note_missed, removals.record
     daemon.add(ClusterAdmission(coordinator, config, daemon.emit))
     daemon.add(ServerCertificate(config, daemon.emit))
+    daemon.add(PeerWatch(config, nodes, daemon.heard, daemon.emit, has_farm_web=arguments.systemd))
     operations = Operations(config, daemon.launcher, nodes, daemon.heard, coordinator.between_changes, daemon.emit)
     coordinator.refuse_during_operation = operations.refuse_change
     coordinator.running_operations = lambda: [record.ident for record in operations.book.open if record.is_running]

@@ -38,6 +38,7 @@ from farmd.findings.catalogue import (
     sync,
     timers,
     traffic,
+    unasked,
     updates,
     upload_folders,
 )  # fmt: skip
@@ -107,12 +108,13 @@ KEPT_OUT = ISOLATED | codes(
     members.TIEBREAKER_MOVING, members.GATEWAY_UNREACHABLE, configuration.CONFIG_DIFFERS, configuration.KEYS_DIFFER,
 )
 WITHOUT_LEASE = KEPT_OUT | codes(members.NODE_JOINING, members.NO_LEASE)
+_LOSSY = codes(probes.LARGE_FRAMES_LOST, probes.LARGE_PACKETS_LOST)
 WITHOUT_VOTE = AWAY | codes(
     members.NODE_JOINING, members.TIEBREAKER_DOWN, mirrors.VOTER_UNREACHABLE, mirrors.VOTER_UNUSABLE
 )
 
 _NO_AGENT = AWAY | codes(mirrors.MIRROR_STOPPED, mirrors.MIRROR_DOWN, mirrors.MIRROR_SILENT)
-MIRROR_BROKEN = _NO_AGENT | codes(
+MIRROR_BROKEN = _NO_AGENT | _LOSSY | codes(
     members.NODE_JOINING, members.NO_LEASE,
     mirrors.SPLIT_BRAIN, mirrors.MIRROR_DISK_FULL, mirrors.MIRROR_IMAGE_FULL, mirrors.MIRROR_TROUBLE, agent.DISK_HANGS,
     agent.DISK_FAILED, agent.REPLICA_FULL, agent.REPLICA_UNWRITABLE, host.MIRROR_PORT_CLOSED,
@@ -132,7 +134,7 @@ UNWELL = codes(modules.MODULE_WAITS, modules.MODULE_NOT_SERVING)
 NOT_RUNNING = TURNED_OFF | UNWELL | codes(health.SERVICE_STOPPED, modules.STANDBY_STOPPED)
 _CLOSED = codes(host.PORT_CLOSED, probes.WRONG_SOURCE, probes.ROUTER_UNREACHABLE, probes.NETWORK_SPLIT)
 _DEAF = codes(traffic.NO_LISTENER, probes.FLOATING_SERVICE_ENDED)
-NOT_ANSWERING = NOT_RUNNING | ISOLATED | _CLOSED | _DEAF | codes(traffic.NETWORK_CUT_OFF, network.VIP_CLAIMED)
+NOT_ANSWERING = NOT_RUNNING | ISOLATED | _CLOSED | _DEAF | _LOSSY | codes(traffic.NETWORK_CUT_OFF, network.VIP_CLAIMED)
 _OLD_FILES = codes(
     sync.SYNC_BEHIND, sync.SYNC_UNCONFIRMED, sync.SYNC_PATH_LOST, sync.SYNC_NOT_RELOADED, sync.SYNC_AGENT_DOWN
 )
@@ -143,6 +145,8 @@ WITHOUT_CLIENTS = NOT_ANSWERING | WITHOUT_LEASE | _OLD_FILES | _FAILS_CLIENTS | 
 _UNREAD_LOG = codes(access_logs.ACCESS_LOG_UNREADABLE, access_logs.ACCESS_LOG_NOT_UNDERSTOOD)
 STOPPING = WITHOUT_CLIENTS | WITHOUT_REPLICA | _UNREPLICATED | codes(traffic.GROUP_UNSERVED, traffic.MODULE_UNSERVED)
 """The likely reasons for a service that is down."""
+
+_UNASKED = codes(unasked.NODE_UNASKED)
 
 LINKS = (
     # Nodes
@@ -161,6 +165,12 @@ LINKS = (
     CausalLink(codes(mirrors.VOTER_UNREACHABLE, mirrors.VOTER_UNUSABLE), AWAY | codes(members.NODE_JOINING)),
     CausalLink(codes(probes.PACKETS_LOST, engine.FRAMES_DIVERTED), codes(links.LINK_FULL)),
     CausalLink(codes(members.NODE_UNHEARD, probes.PACKETS_LOST, bgp.BGP_SESSION_DOWN), ISOLATED | TAKEN_OUT),
+    CausalLink(_UNASKED, AWAY, is_repetition=True),
+    CausalLink(_UNASKED, _LOSSY | codes(unasked.CLOCK_WRONG, network.ADDRESS_CLAIMED, network.DUPLICATE_MAC)),
+    CausalLink(
+        codes(probes.LARGE_PACKETS_LOST), codes(probes.LARGE_FRAMES_LOST), LinkScope.CLUSTER, is_repetition=True
+    ),
+    CausalLink(codes(mirrors.VOTER_UNREACHABLE, sync.SYNC_PEER_SILENT, upload_folders.UPLOADS_BEHIND), _LOSSY),
     # Planned operations
     CausalLink(codes(traffic.ROLL_UNDER_WAY), UNDER_WAY, LinkScope.CLUSTER),
     CausalLink(codes(members.NODE_DRAINED), UNDER_WAY, LinkScope.DRAINER),
@@ -178,10 +188,11 @@ LINKS = (
     CausalLink(_AGENT_TROUBLE, MIRROR_BROKEN | codes(agent.PEER_LOST), LinkScope.PAIR),
     CausalLink(_UNREPLICATED, WITHOUT_REPLICA, LinkScope.PAIR),
     CausalLink(codes(mirrors.NO_PRIMARY), TURNED_OFF | codes(mirrors.NOT_IN_SYNC), LinkScope.PAIR),
+    CausalLink(codes(unasked.REPLICA_WITHOUT_PEER), WITHOUT_REPLICA | _UNASKED, LinkScope.PAIR),
     # Modules
     CausalLink(codes(access_logs.ACCESS_LOG_SILENT), _UNREAD_LOG, is_repetition=True),
     CausalLink(codes(footprint.WRITES_NOT_MIRRORED), codes(modules.DATA_NOT_MIRRORED), is_repetition=True),
-    CausalLink(codes(modules.STANDBY_STOPPED), codes(traffic.NETWORK_CUT_OFF), is_repetition=True),
+    CausalLink(codes(modules.STANDBY_STOPPED), _LOSSY | codes(traffic.NETWORK_CUT_OFF), is_repetition=True),
     CausalLink(codes(modules.STANDBY_TEST_FAILED), codes(modules.STANDBY_LACKS_SERVICE), is_repetition=True),
     CausalLink(codes(health.MODULE_STOPPED), TAKEN_OUT | codes(health.SERVICE_STOPPED)),
     CausalLink(codes(modules.STANDBY_STOPPED), TURNED_OFF | codes(recovery.RESTORE_UNFINISHED)),
@@ -207,7 +218,7 @@ LINKS = (
     CausalLink(codes(traffic.PEER_CANNOT_SERVE), WITHOUT_CLIENTS, is_repetition=True),
     CausalLink(codes(traffic.NODE_RECOVERING), WITHOUT_CLIENTS),
     CausalLink(codes(traffic.MODULE_UNSERVED), WITHOUT_CLIENTS | WITHOUT_REPLICA | _UNREPLICATED, LinkScope.PAIR),
-    CausalLink(codes(health.NODE_UNAVAILABLE), codes(
+    CausalLink(codes(health.NODE_UNAVAILABLE), _LOSSY | codes(
         traffic.ROLL_UNDER_WAY, health.SERVICE_STOPPED, balancing.NODE_FAILS_CLIENTS, traffic.NETWORK_CUT_OFF,
     ), is_repetition=True),
 )

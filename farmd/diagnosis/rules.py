@@ -59,7 +59,7 @@ def not_serving(cluster: AskedCluster) -> Iterator[ObservedFinding]:
     for node, status in () if is_explained(cluster.view) else cluster.statuses.items():
         for finding in _not_serving(status):
             if not cluster.is_being_set_up(finding.subject.services):
-                yield replace(ObservedFinding.of(finding, node), reporter=node)
+                yield cluster.without_guess(replace(ObservedFinding.of(finding, node), reporter=node))
 
 
 def single_replicas(cluster: AskedCluster) -> Iterator[ObservedFinding]:

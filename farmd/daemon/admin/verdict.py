@@ -30,6 +30,7 @@ from farmd.daemon.runtime.routes import ApiRoute, NoBody
 from farmd.daemon.runtime.state_file import StateFile
 from farmd.diagnosis import ClusterDiagnosis, ServiceState, diagnose, nodes_to_ask
 from farmd.findings.catalogue.api import WRONG_TYPE
+from farmd.findings.catalogue.unasked import NODE_UNASKED
 from farmd.model.answers import CauseData, ClusterVerdict, FarmStatus, Operation
 from farmd.model.cluster.nodes import Role
 from farmd.stories.changes import ToldFaults, VerdictWatch
@@ -146,7 +147,10 @@ class VerdictKeeper(Controller):
         Raises FarmError if the reporter cannot be reached: it can probably still notify people, so this node stays
         silent.
         """
-        running = nodes_to_ask(status)
+        # A reporter that cannot be asked would leave the others with its last verdict, and may reach no recipient.
+        unasked = [problem["values"] for problem in status["problems"] if NODE_UNASKED.matches(problem)]
+        lost = {node for values in unasked for node in values.get("others", [values.get("peer")])}
+        running = set(nodes_to_ask(status)) - lost
         for node in self._before_me:
             if node in running:
                 if self._verdict is not None and self._verdict["reporter"] == self._me:
