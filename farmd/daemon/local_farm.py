@@ -289,9 +289,10 @@ class LocalFarm:
             self._note_cut_off,
             daemon.emit,
             load.is_full,
+            self._eligibility,
         )
+        daemon.add(probes)
         if self._filter is not None:
-            daemon.add(probes)
             daemon.add(OrphanedClients(config, self._hash_key, engine))
             if config.floating_vips or config.delivery is Delivery.DIRECTED:
                 daemon.add(VipReminders(config, engine, self._interfaces))

@@ -6,6 +6,8 @@ sends no such frames, so nobody asks it, and nobody takes it for better or worse
 
 An announcement without news begins with a space. It goes to a socket of its own, and wakes nobody: in a large cluster
 that would cost more than all else. It is read before the next announcement here, and before any other frame.
+
+An *echo* is a frame that the peer sends back in the same size. Zeros after its body make that size, and are not sealed.
 """
 
 from __future__ import annotations
@@ -26,11 +28,13 @@ from typing import Any
 from farmd.base.net.packet_socket import queued
 from farmd.base.tasks import Tasks
 from farmd.config.farm.values import FarmConfig
+from farmd.daemon.policy.probe_sizes import LargeFrames
 from farmd.daemon.policy.probe_verdict import NETWORKS, is_port
 from farmd.host.frames import client_probe
 from farmd.host.frames.client_probe import ClientProbe, Outcome
 from farmd.host.frames.neighbour import ETH_P_FARM
 from farmd.host.frames.packet_filter import LOAD_BYTE, LOAD_WORD, accept_if, open_capture
+from farmd.host.net.link_ioctl import mtu_of
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.network.interfaces import InterfaceFacts
 from farmd.model.network.rules import Address, ClientConnection, Rule
@@ -67,6 +71,9 @@ class ProbePeer:
     sources: tuple[Address, ...] = ()
     hosts: tuple[Address, ...] = ()
     """The peer's addresses in all networks with a VIP, and other hosts there. A dead network cannot carry these."""
+    mtu: int = 0
+    """Of its interface; 0 if it answers no echo, as release 7227c079."""
+    large_frames: LargeFrames = LargeFrames.UNKNOWN
 
 
 class ProbePeers:
@@ -92,6 +99,7 @@ class ProbePeers:
         self._latest: dict[NodeId, tuple[tuple[int, int], ProbePeer]] = {}
         """By node, its newest announcement, with the run and the number of that frame."""
         self._waiting: dict[int, asyncio.Future[list[Outcome]]] = {}
+        self._echoes: dict[int, asyncio.Future[None]] = {}
         self._tasks = Tasks()
 
     @property
@@ -109,6 +117,10 @@ class ProbePeers:
     def has_second_way(self) -> bool:
         """Whether this node would still hear the others if one interface were dead."""
         return len(self._wires) > 1
+
+    def mtu(self, interface: str) -> int:
+        """Return the present MTU of `interface`; 0 if this node does not listen there."""
+        return next((mtu_of(interface, wire) for link, wire in self._wires.items() if link.name == interface), 0)
 
     def listen(self, links: Sequence[InterfaceFacts]) -> None:
         """Open the sockets on `links`, and close those on all other interfaces. Raises KernelError."""
@@ -149,22 +161,24 @@ class ProbePeers:
         passed: Collection[int],
         suspect: Collection[int],
         failed: Mapping[int, Outcome],
+        large_frames: Mapping[str, LargeFrames],
     ) -> None:
         """Broadcast which probe subjects have `passed`, are `suspect` or have `failed` on this node.
 
         A subject is the number of a rule, a port, routers or networks. `addresses` are those from which this node can
-        probe, by interface.
+        probe, by interface. `large_frames` is by interface, too.
         """
-        results = {
+        results: dict[str, object] = {
             "passed": _encode_subjects(passed),
             "suspect": _encode_subjects(suspect),
             "ports": [sorted(filter(is_port, subjects)) for subjects in (passed, suspect)],
             "failed": sorted(failed.items())[:_MOST_FAILED],
         }
-        for link in self._wires:
+        for link, wire in self._wires.items():
             self._read(link)
             before = self._announced.get(link.name)
             message = results | {"addresses": _first_addresses(addresses.get(link.name, ()), _MOST_ADDRESSES)}
+            message |= {"mtu": mtu_of(link.name, wire), "large": large_frames.get(link.name, LargeFrames.UNKNOWN)}
             self._announced[link.name] = message
             self._send(link, _EVERYBODY, message, is_news=message != before)
 
@@ -187,21 +201,42 @@ class ProbePeers:
             del self._waiting[request]
         return answer.result() if answer.done() else None
 
+    async def echo(self, peer: ProbePeer, size: int) -> bool | None:
+        """Return whether a frame with a payload of `size` bytes gets to `peer` and back; None if that is unknown.
+
+        A small echo follows it. Only that one's return shows that the large one is lost, and the peer not just busy.
+        """
+        link = next((link for link in self._wires if link.name == peer.interface), None)
+        large, small = secrets.randbits(48), secrets.randbits(48)
+        loop = asyncio.get_running_loop()
+        self._echoes[large], self._echoes[small] = loop.create_future(), loop.create_future()
+        try:
+            if link is None or not self._send(link, peer.mac, {"echo": large, "size": size}, size=size):
+                return None
+            self._send(link, peer.mac, {"echo": small, "size": 0})
+            await asyncio.wait([self._echoes[small]], timeout=_ANSWER_S * self._config.timing.slack)
+            if self._echoes[large].done():
+                return True
+            return False if self._echoes[small].done() else None
+        finally:
+            del self._echoes[large], self._echoes[small]
+
     def _read(self, link: InterfaceFacts) -> None:
         """Read the queued frames on `link`, and handle those with a valid seal in the order in which they were sent."""
         frames = []
         for wire in (self._quiet_wires[link], self._wires[link]):
             for frame in queued(wire, _AT_ONCE, _FRAME_BYTES):
-                if hmac.compare_digest(frame[_SEAL], self._seal(frame[:12], frame[_BODY])):
-                    frames.append((frame[:6], frame[6:12], json.loads(frame[_BODY])))
+                body = frame[_BODY].rstrip(b"\0")
+                if hmac.compare_digest(frame[_SEAL], self._seal(frame[:12], body)):
+                    frames.append((frame[:6], frame[6:12], json.loads(body)))
         for to, mac, message in sorted(frames, key=lambda entry: entry[2]["n"]):
             self._handle_message(link, to, mac, message)
 
     def _handle_message(self, link: InterfaceFacts, to: bytes, mac: bytes, message: dict[str, Any]) -> None:
         """Handle a peer's `message`, which came on `link` from the MAC `mac` to the MAC `to`.
 
-        It is a probe request, an answer to one, a list of hosts, or the peer's results. Replays, this node's own frames
-        and those for another MAC are ignored.
+        It is a probe request or an echo, an answer to one, a list of hosts, or the peer's results. Replays, this node's
+        own frames and those for another MAC are ignored.
         """
         node, run = NodeId(message["node"]), (link.name, message["run"])
         if node == self._config.me.id or to not in (link.mac, _EVERYBODY) or message["n"] <= self._newest.get(run, 0):
@@ -209,6 +244,10 @@ class ProbePeers:
         self._newest[run] = message["n"]
         if "probes" in message:
             self._tasks.start(self._probe(link, mac, message))
+        elif "echo" in message:
+            self._send(link, mac, {"echoed": message["echo"]}, size=message["size"])
+        elif (echo := self._echoes.get(message.get("echoed", 0))) is not None and not echo.done():
+            echo.set_result(None)
         elif (answer := self._waiting.get(message.get("request", 0))) is not None and not answer.done():
             answer.set_result(list(map(Outcome, message["outcomes"])))
         elif "near" in message:
@@ -235,6 +274,8 @@ class ProbePeers:
             knows_ports="ports" in message,
             sources=previous.sources if previous else (),
             hosts=previous.hosts if previous else (),
+            mtu=message.get("mtu", 0),
+            large_frames=LargeFrames(message.get("large", "")),
         )
         self._peers[node, link.name] = peer
         (run, number), before = self._latest.get(node, ((-1, 0), peer))
@@ -265,14 +306,21 @@ class ProbePeers:
             outcomes = outcomes if "at" in message else [outcome.for_client for outcome in outcomes]
             self._send(link, mac, {"request": message["request"], "outcomes": outcomes})
 
-    def _send(self, link: InterfaceFacts, to: bytes, message: Mapping[str, object], *, is_news: bool = True) -> None:
-        """Send `message` as a numbered and sealed frame to the MAC `to`. Unless it `is_news`, it wakes no receiver."""
+    def _send(
+        self, link: InterfaceFacts, to: bytes, message: Mapping[str, object], *, is_news: bool = True, size: int = 0
+    ) -> bool:
+        """Send `message` as a numbered and sealed frame to the MAC `to`, and return whether the kernel took it.
+
+        Unless it `is_news`, it wakes no receiver. Its payload is padded to `size` bytes.
+        """
         self._sent += 1
         head = {"node": self._config.me.id, "run": self._run, "n": self._sent}
         body = (b"" if is_news else _NO_NEWS) + json.dumps({**head, **message}, separators=(",", ":")).encode()
         frame = to + link.mac + ETH_P_FARM.to_bytes(2) + self._tag + self._seal(to + link.mac, body) + body
         with suppress(OSError, KeyError):  # The interface is down, full or gone.
-            self._wires[link].send(frame)
+            self._wires[link].send(frame.ljust(_TAG.start + size, b"\0"))
+            return True
+        return False
 
     def _seal(self, macs: bytes, body: bytes) -> bytes:
         """Return the keyed hash that authenticates a frame with the addresses `macs` and `body`."""

@@ -3,7 +3,7 @@
 
 A node's own checks go over loopback, which passes every firewall. So it has another node ask each of its services
 through the VIP, the filter, the firewall and NAT. Clients behind a router also need that router, so it asks the router.
-`LinkProbes` tries the networks themselves.
+`LinkProbes` tries the networks themselves, and `SizeProbes` tries large frames.
 """
 
 from __future__ import annotations
@@ -21,11 +21,13 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.network.link_probes import LinkProbes
 from farmd.daemon.network.probe_peers import MOST_PROBES, ProbePeer, ProbePeers, probe_of
+from farmd.daemon.network.size_probes import SizeProbes
 from farmd.daemon.policy.health import owned_modules, unserved
 from farmd.daemon.policy.owner_ports import OwnerPorts
 from farmd.daemon.policy.probe_findings import ProbeMeanings
 from farmd.daemon.policy.probe_verdict import NETWORKS, ROUTERS, ProbeVerdicts, is_port, network_subject, port_subject
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
+from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.state_file import StateFile
 from farmd.filter.sessions import PROBE_PORTS, admitting
@@ -56,8 +58,9 @@ _INHERITED_S = 20.0
 
 
 class ServiceProbes(Controller):
-    """Has peers probe this node's services and routers, and gives up what fails only here. Runs on
-    each filtered node.
+    """Has peers probe this node's services and routers, and gives up what fails only here.
+
+    Behind an external load balancer, which does its own checks, only large frames are tried.
     """
 
     name = "probes"
@@ -74,6 +77,7 @@ class ServiceProbes(Controller):
         leave: Callable[[Mapping[str, Finding]], None],
         emit: EmitEvent,
         is_link_full: Callable[[], bool],
+        eligibility: Eligibility,
     ) -> None:
         """Set up the probes, whose frames are authenticated with `key`.
 
@@ -97,9 +101,10 @@ class ServiceProbes(Controller):
         self._is_link_full = is_link_full
         self._vips = frozenset(config.vips)
         self._networks: Networks = {}
-        self._heartbeat_links: Sequence[InterfaceFacts] = ()
+        self._heartbeat_networks: Networks = {}
         self._routers: dict[int, list[Address]] = {}
         self._link_probes = LinkProbes(config, self._on_links)
+        self._size_probes = SizeProbes(config, self._peers, eligibility, is_link_full, self._on_sizes)
         self._meanings = ProbeMeanings(config, self._link_probes.names)
         self._file = StateFile[list[str]](config.run_dir / "probes.json", [])
         self._inherited = self._meanings.subjects(self._file.read())
@@ -116,10 +121,11 @@ class ServiceProbes(Controller):
         return any(self._rules.keys() & (peer.passed | peer.suspect) for peer in self._peers.heard if peer.node == node)
 
     async def run(self) -> None:
-        """Run the service probes and the link probes until cancelled."""
+        """Run the probes of services, links and sizes until cancelled."""
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._link_probes.run(), name="link probes")
+                tasks.create_task(self._size_probes.run(), name="size probes")
                 await super().run()
         finally:
             self._peers.close()
@@ -130,6 +136,10 @@ class ServiceProbes(Controller):
         is_due = time.monotonic() >= self._due_s
         self._find_networks(is_due=is_due)
         self._announce()
+        if not self._config.filters:
+            self._due_s = time.monotonic() + _ROUND_S if is_due else self._due_s
+            await self._give_up_failing(await self._engine.report())
+            return StepResult(list(self._size_probes.findings()))
         routers = [router for of_version in self._routers.values() for router in of_version]
         self._link_probes.follow(self._networks, self._peers.heard, routers)
         self._peers.name_hosts(self._link_probes.sources, self._link_probes.hosts)
@@ -143,7 +153,7 @@ class ServiceProbes(Controller):
             report = await self._engine.report()
         await self._give_up_failing(report)
         data = list(self._meanings.data(verdicts.outcomes))
-        return StepResult([*self._findings(report), *self._nftables_findings], data)
+        return StepResult([*self._findings(report), *self._size_probes.findings(), *self._nftables_findings], data)
 
     def _on_news(self, suspect: frozenset[int]) -> None:
         """Probe again at once, because a peer is new or has reported new failing probes.
@@ -175,10 +185,17 @@ class ServiceProbes(Controller):
         self._announce()
         await self._give_up_failing(report)
 
+    async def _on_sizes(self) -> None:
+        """Announce and act on news about large frames."""
+        self._announce()
+        await self._give_up_failing(await self._engine.report())
+
     def _announce(self) -> None:
         """Broadcast this node's probe results and addresses to the peers."""
-        addresses = {link.name: [interface.ip for interface in own] for link, own in self._networks.items()}
-        self._peers.announce(addresses, self._verdicts.passed, self._verdicts.suspect, self._verdicts.failed)
+        networks = {**self._heartbeat_networks, **self._networks}
+        addresses = {link.name: [interface.ip for interface in own] for link, own in networks.items()}
+        verdicts = self._verdicts
+        self._peers.announce(addresses, verdicts.passed, verdicts.suspect, verdicts.failed, self._size_probes.states)
 
     def _find_networks(self, *, is_due: bool) -> None:
         """Find this node's networks, and listen for peers on them.
@@ -196,10 +213,11 @@ class ServiceProbes(Controller):
                 interface.ip for own in networks.values() for interface in own
             )
             others = own_networks(interfaces.every()) if elsewhere else {}
-            self._heartbeat_links = [
-                link for link, own in others.items() if any(interface.ip in elsewhere for interface in own)
-            ]
-        self._peers.listen([*networks, *self._heartbeat_links])
+            self._heartbeat_networks = {
+                link: own for link, own in others.items() if any(interface.ip in elsewhere for interface in own)
+            }
+        self._peers.listen([*networks, *self._heartbeat_networks])
+        self._size_probes.follow(self._networks, self._heartbeat_networks)
 
     async def _probe_rules(self, report: EngineReport) -> None:
         """Have peers probe this node's served rules and owner ports through the VIPs, and record the outcomes."""
@@ -342,7 +360,9 @@ class ServiceProbes(Controller):
             self._file.try_write(self._meanings.names(self._worse))
         if not self._engine.goes_by_our_config(report):
             return
-        self._leave(self._meanings.to_leave(report, self._worse, {peer.node: peer.failed for peer in others}))
+        lossy = self._size_probes.cut_off()
+        self._size_probes.give_up_shared(report, lossy)
+        self._leave(self._meanings.to_leave(report, self._worse, {peer.node: peer.failed for peer in others}, lossy))
         if report.unanswered is None:
             return
         if self._inherited_rules is None:

@@ -4,6 +4,10 @@
 The caller sends the greeting first, 40 bytes in clear: magic, kind, node, mirror, token. If the nodes have keys, mutual
 TLS 1.3 follows. All kinds but CONTROL need a *token*: a random number that the caller has also sent over the control
 connection. This module does not check the token, but passes it to `MirrorPeer.on_socket`.
+
+A control connection begins with a segment of full size in each direction. If it stalls there, the network may lose
+large frames, and the next one has small segments. All other connections follow it. So the standby catches up, and can
+take over from a primary whose clients hang.
 """
 
 from __future__ import annotations
@@ -26,6 +30,7 @@ from farmd.base.errors import PeerError, reason
 from farmd.base.net import port_owner
 from farmd.base.net.accepting import Acceptor
 from farmd.base.net.rpc_format import Message
+from farmd.base.net.segments import SMALL_SEGMENT_BYTES, use_small_segments
 from farmd.base.tasks import Tasks
 from farmd.channel.keys import Keys, check_name, node_name
 from farmd.config.mirror.reader import MirrorConfig, parse_host_port
@@ -45,6 +50,8 @@ _BROKE_OFF = "the caller closed the connection. If that node runs, `farmctl stat
 _CLOSED_BY_PEER = errno.EPIPE
 """The data path gives this code if the peer has ended the stream without an error."""
 _LAST_MESSAGES_S = 2.0
+_STALLED_S = 0.9
+"""A control connection that ends sooner was refused or closed. No timeout is so short."""
 _log = logging.getLogger(__name__)
 
 
@@ -81,6 +88,7 @@ class MirrorPeer:
         self._mirror = bytes.fromhex(config.mirror)
         self._listener: socket.socket | None = None
         self._tasks = Tasks()
+        self._has_small_segments = False
         self.on_socket: Callable[[ConnectionKind, int, socket.socket], None] = lambda _, __, sock: sock.close()
         """Takes the connections that are not for control, with their tokens."""
         self.handlers: dict[str, Callable[[Message], None]] = {}
@@ -174,8 +182,10 @@ class MirrorPeer:
         """Open the control connection to the peer in an endless loop, and keep the last error in `failure`."""
         while True:
             began = time.monotonic()
+            connected_s = math.inf
             try:
                 sock = await self.call(ConnectionKind.CONTROL, 0)
+                connected_s = time.monotonic()
                 await self._run_session(await self._open_control(sock, server=False))
             except PeerError as error:
                 self.failure = str(error)
@@ -185,6 +195,8 @@ class MirrorPeer:
             except OSError as error:
                 cause = f"it does not accept this node's connection ({reason(error, 'it does not say why')})"
                 self.failure = f"peer {self.config.peer}: {cause}. See `farmctl status --verbose` there"
+            has_stalled = _STALLED_S < time.monotonic() - connected_s < GREETING_S + 2 * self.config.peer_timeout_s
+            self._has_small_segments = has_stalled and not self._has_small_segments
             if time.monotonic() - began < 1:
                 await asyncio.sleep(0.3)
 
@@ -201,6 +213,8 @@ class MirrorPeer:
         sock.setblocking(False)
         try:
             async with asyncio.timeout(GREETING_S):
+                if self._has_small_segments:
+                    use_small_segments(sock)
                 await loop.sock_connect(sock, (host, port))
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 _keep_alive(sock, self.config.peer_timeout_s)
@@ -318,7 +332,11 @@ class MirrorPeer:
             except PeerError:
                 transport.abort()  # Else asyncio keeps the transport registered under its descriptor's number.
                 raise
-        return Control(reader, asyncio.StreamWriter(transport, protocol, reader, loop), self.config.peer_timeout_s)
+        control = Control(reader, asyncio.StreamWriter(transport, protocol, reader, loop), self.config.peer_timeout_s)
+        if server:
+            self._has_small_segments = 0 < control.segment_bytes <= SMALL_SEGMENT_BYTES
+        control.send_message({MESSAGE_NAME: "padding", "text": " " * control.segment_bytes})
+        return control
 
 
 def _keep_alive(sock: socket.socket, every_s: float) -> None:
