@@ -129,6 +129,10 @@ void mirror_set_ack_mode(struct mirror *fs, int ack_mode);
 // mirror_thaw or mirror_stop, for example while a resync sends the last changes and attaches the peer.
 void mirror_freeze(struct mirror *fs);
 void mirror_thaw(struct mirror *fs);
+// Makes changes wait for `ms` from the call on, while the replica is cloned; 0 ends the pause. On return no change is
+// under way. Unlike a freeze it ends by itself, and a resync may freeze and thaw meanwhile. The thread that confirms
+// events must not call it. receiver_written() says where the changes have written.
+void mirror_pause(struct mirror *fs, uint32_t ms);
 // Lists at most `room` files that have a name on the disk, but no name that the data path knows (unknown_names.c).
 // Before the caller attaches a peer it must find their names and call mirror_look_up for each. Otherwise the data path
 // must drop the peer at the next change of such a file. mirror_look_up waits for the changes under way, so the thread

@@ -2,7 +2,9 @@
 // Runs every change. A change begins only while changes are not frozen (mirror_freeze), and only when the activity log
 // names what the change may touch (dirty.c). When the log names that durably, Python calls mirror_confirm().
 #include <errno.h>
+#include <poll.h>
 #include "datapath.h"
+#include "pause.h"
 
 static bool is_frozen(struct mirror *fs)
 {
@@ -29,21 +31,36 @@ static bool is_refused(struct mirror *fs, const struct inode *inode)
 static int report_and_make(struct worker *worker, const struct change_plan *plan, struct op **op)
 {
 	struct mirror *fs = worker->fs;
+	int error;
 
 	if (is_refused(fs, plan->inode) || dirty_report(fs, plan->kind, plan->inode, plan->offset, plan->length))
 		return -EIO;
 	*op = op_new(worker);
-	return *op ? plan->make(worker, plan->inode, *op, plan->context) : -ENOMEM;
+	error = *op ? plan->make(worker, plan->inode, *op, plan->context) : -ENOMEM;
+	if (plan->kind == MIRROR_EVENT_DATA) // also after an error: a part may be written
+		note_written(plan->offset, plan->length);
+	return error;
 }
 
-// Makes a change as soon as changes are not frozen. Waits without changes_lock, because a resync takes that lock to
-// attach the peer while changes are frozen.
+// Makes a change as soon as changes are neither frozen nor paused. Waits without changes_lock, because a resync takes
+// that lock to attach the peer while changes are frozen.
 static int make_when_thawed(struct worker *worker, const struct change_plan *plan, struct op **op)
 {
 	for (;; await_thaw(worker->fs)) {
+		while (is_paused())
+			poll(NULL, 0, 1);
 		HOLD_READ_LOCK(&worker->fs->changes_lock);
-		if (!is_frozen(worker->fs))
+		if (!is_frozen(worker->fs) && !is_paused())
 			return report_and_make(worker, plan, op);
+	}
+}
+
+void mirror_pause(struct mirror *fs, uint32_t ms)
+{
+	set_pause(ms);
+	// Waits for the changes that are under way. Any later one sees the pause.
+	if (ms) {
+		HOLD_WRITE_LOCK(&fs->changes_lock);
 	}
 }
 

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // Pauses the stream on the secondary for a moment, so that a trial can make a consistent clone of the replica. The
 // primary's changes wait meanwhile; send_alive() tells the primary that this process is alive.
-// A *trial* is a test start of the application on that clone.
+// A *trial* is a test start of the application on that clone. A primary that makes its own backup uses the same pause
+// and the same pieces (changes.c). No process is both primary and secondary.
 //
 // In image mode the replica is one file, the *image*, which is too large to be read in that moment. So the trial copies
 // the image beforehand. Then it copies again only the pieces of 64 KiB that the receiver has noted as written.
@@ -24,8 +25,12 @@ static pthread_mutex_t applying = PTHREAD_MUTEX_INITIALIZER; // the thread that 
 // that lock. So no change begins after receiver_pause() has returned, until the pause ends.
 static _Atomic uint64_t paused_until_ns;
 
-// Returns whether the stream is paused, and clears a pause that has run out.
-static bool is_paused(void)
+void set_pause(uint32_t ms)
+{
+	atomic_store(&paused_until_ns, ms ? steady_ns() + ms * 1000000ull : 0);
+}
+
+bool is_paused(void)
 {
 	uint64_t until_ns;
 
@@ -67,7 +72,7 @@ bool wait_pausable(struct receiver *receiver, bool (*wait)(struct receiver *))
 
 void receiver_pause(uint32_t ms)
 {
-	atomic_store(&paused_until_ns, ms ? steady_ns() + ms * 1000000ull : 0);
+	set_pause(ms);
 	// Wait until no frame is being applied. The thread that reads the stream (threads.c) holds `applying` while it
 	// applies frames. It releases the lock when it has applied them, and in wait_pausable().
 	if (ms) {

@@ -12,6 +12,7 @@
 #include "../scoped.h"
 #include "api.h"
 #include "inode.h"
+#include "pause.h"
 #include "transport.h"
 #include "wire.h"
 
@@ -124,8 +125,6 @@ bool receiver_take_in(struct receiver *receiver);
 int apply_when_unpaused(struct receiver *receiver, int (*apply)(struct receiver *, struct intake *));
 // Calls `wait` from inside `apply`, and lets a pause begin meanwhile. Returns its result when that pause is over.
 bool wait_pausable(struct receiver *receiver, bool (*wait)(struct receiver *));
-// Notes for receiver_written() that this range of some file has changed.
-void note_written(uint64_t offset, uint64_t length);
 
 // threads.c
 int threads_start(struct receiver *receiver);

@@ -185,7 +185,7 @@ def test_the_owner_of_the_data_cannot_lead_a_trial_to_other_files(
         subprocess.run(["chown", "-R", "nobody", data.parent], check=True)
         monkeypatch.setattr(trial, "_clone_one_moment", two_rounds)
         monkeypatch.setattr(trial, "_run_sandbox", sandbox)
-        monkeypatch.setattr(trial, "_watch", lambda *_: asyncio.Event().wait())
+        monkeypatch.setattr(trial, "_watch", lambda *_, **__: asyncio.Event().wait())
         monkeypatch.setattr(Line, "connect", AsyncMock(return_value=Mock(listen=AsyncMock())))
         monkeypatch.setattr(trial, "backing", lambda *_: data)
         config: Any = SimpleNamespace(directories=[SimpleNamespace(path=str(data), image_bytes=0)])
@@ -303,7 +303,8 @@ def test_what_changes_in_an_image_after_the_first_round_is_cloned_or_ends_the_tr
             line = await Line.connect(two.state / "m" / SOCKET, "the agent")
             listening = asyncio.create_task(line.listen(lambda _: None))
             try:
-                await trial._clone_one_moment(line, [Overtaken(two.data, two.home / name)])
+                clones = [Overtaken(two.data, two.home / name)]
+                await trial._clone_one_moment(trial._StreamControl(line, clones, is_primary=False), clones)
             finally:
                 line.close()
                 listening.cancel()

@@ -118,19 +118,20 @@ def test_a_change_of_another_modules_files_starts_no_drill(lab):
 
 
 def test_a_failover_ends_the_command_and_the_new_primary_reports_the_age(lab):
-    def does_command_hang():
-        return lab.server("node2").run(["pgrep", "-fx", "sleep 4242"]).returncode == 0
+    def hanging_command():
+        return lab.server("node2").run(["pgrep", "-fx", "sleep 4242"]).stdout
 
     last = backup(lab, "node1")["at"]
     hanging = "command = '''\n! touch \"$1/file\" && sleep 4242\n"
     edit(lab, lambda text: text.replace('"24h"', '"1m"').replace("command = '''\n", hanging))
-    wait_for(lab, "the command hangs, and cannot write", does_command_hang)
+    wait_for(lab, "the command hangs, and cannot write", hanging_command)
+    of_standby = hanging_command()
 
     database.lose_power(lab, "node1")
 
     wait_for(lab, "the database answers", lambda: sql(lab, "SELECT 1") == "1\n")
-    wait_for(lab, "the command has ended", lambda: not does_command_hang())
-    wait_for(lab, "it is overdue", lambda: "no standby" in problems(lab, "node2")["backup-overdue"])
+    wait_for(lab, "the command has ended", lambda: hanging_command() != of_standby)
+    wait_for(lab, "it is overdue", lambda: problems(lab, "node2")["backup-overdue"])
     assert backup(lab, "node2")["at"] == last
 
 

@@ -19,7 +19,8 @@ MirrorModuleArgument = Annotated[str, typer.Argument(metavar="MODULE", help="A m
 def backup(session: Session, module: MirrorModuleArgument, config: ConfigOption = DEFAULT_CONFIG) -> None:
     """Make a backup now, and wait for it.
 
-    The standby runs the module's backup command on a clone of its replica. Clients notice nothing.
+    The standby runs the module's backup command on a clone of its replica. Without a standby the primary does.
+    Writes pause for less than a second.
     """
     from farmd.operations.restore.backup_now import back_up_now
     from farmd.operations.restore.module import module_named

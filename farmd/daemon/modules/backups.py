@@ -2,7 +2,7 @@
 """Keeps the record of a module's backups, equal on both of its nodes.
 
 The standby makes a backup as the first part of a trial (`trial`). The primary needs the record, too: it reports a late
-backup, also while there is no standby, and goes on with the schedule when it becomes the standby.
+backup, makes one itself if the standby does not, and goes on with the schedule when it becomes the standby.
 
 A mirror that has a backup command from its first moment may be a rebuilt one, with an empty database and the old
 repository. So its backups are *held* until a person confirms the data. A new standby of an old mirror begins the same
@@ -17,7 +17,7 @@ import time
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from farmd.base.clock import utc_of_s
 from farmd.base.errors import FarmError
@@ -32,14 +32,19 @@ from farmd.daemon.runtime.state_file import StateFile
 from farmd.findings.catalogue.agent import STANDBY_TEST_INTERRUPTED
 from farmd.findings.catalogue.restoring import BACKUP_NEEDS_CONFIRMATION
 from farmd.findings.catalogue.trials import TRIAL_GAVE_WAY
-from farmd.model.answers import BackupData
+from farmd.model.answers import BackupData, ModuleData
 from farmd.model.runtime.events import ModuleEventType
 from farmd.modules.backup_record import BackupRecord
+from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.outside import EmitWithCause
 from farmd.sandbox.job import BACKUP_RESULT, BackupJob, BackupOutcome
 
 RECORD_FILE = "backups.json"
 _ASK_S = 2.0
+_STANDBY_AWAY_S = 300.0
+"""A backup that is due waits this long for the standby, which may only reboot, but at most half of its interval."""
+_STANDBY_FAILURES = 3
+"""After this many failures in a row the primary tries once. If that fails too, the fault is not the standby's."""
 
 
 class ModuleBackups:
@@ -72,6 +77,8 @@ class ModuleBackups:
         """Whether somebody has asked for a backup that has not begun yet."""
         self._is_answering = False
         self._answers = 0
+        self._standby_away_since_s: float | None = None
+        """Since when this primary has had a backup that is due, and no ready standby."""
         self._result = folder / BACKUP_RESULT
         self._command = hashlib.sha256(settings.command.encode()).hexdigest()[:16]
         self._restoring = folder / RESTORING
@@ -123,14 +130,52 @@ class ModuleBackups:
 
         None also while backups wait for a person to confirm the data, and while a backup is being restored.
         """
-        record, settings, now_s = self._record, self._settings, time.time()
+        record, settings = self._record, self._settings
         is_asked, self.is_asked = self.is_asked, False
         if record.is_held or self._restoring.exists():
             return None
         self._is_answering = is_asked
-        is_lacking = record.is_backup_due(settings, self._command, now_s, time.localtime(now_s).tm_gmtoff)
-        if is_asked or (is_lacking and (at_once or record.may_try(settings, self._command, now_s))):
+        if is_asked or (self._is_lacking() and (at_once or record.may_try(settings, self._command, time.time()))):
             return BackupJob(settings.command, settings.timeout_s, self._shared_paths)
+        return None
+
+    async def standbys_job(self, *, at_once: bool) -> BackupJob | None:
+        """Return `due_job` for this standby, unless the primary is making a backup."""
+        if self.is_asked or self._is_lacking():
+            if _is_cloning(await self._peer_status()):
+                return None
+            await self.share(anew=True)  # The primary may have ended its backup just now.
+        return self.due_job(at_once=at_once)
+
+    async def primarys_job(self) -> BackupJob | None:
+        """Return `due_job` for this primary, if somebody has asked, or the standby is away for long or fails."""
+        if not (self.is_asked or self._is_lacking()):
+            self._standby_away_since_s = None
+            return None
+        standby = await self._peer_status()
+        if standby and (standby["state"], standby["readiness"]) == (ModuleState.SECOND, Readiness.READY):
+            self._standby_away_since_s = None
+            if _is_cloning(standby) or not (self.is_asked or self._record.failures == _STANDBY_FAILURES):
+                return None
+            return self.due_job(at_once=True)
+        if self._standby_away_since_s is None:
+            self._standby_away_since_s = time.monotonic()
+        away_s = time.monotonic() - self._standby_away_since_s
+        if self.is_asked or away_s >= min(_STANDBY_AWAY_S, self._settings.every_s / 2):
+            return self.due_job(at_once=False)
+        return None
+
+    def _is_lacking(self) -> bool:
+        """Return whether the schedule calls for a backup, and none has to wait for a confirmation."""
+        now_s = time.time()
+        is_due = self._record.is_backup_due(self._settings, self._command, now_s, time.localtime(now_s).tm_gmtoff)
+        return is_due and not self._record.is_held
+
+    async def _peer_status(self) -> ModuleData | None:
+        """Return the module's status on its other node, or None if that does not answer."""
+        with suppress(FarmError):
+            answer = await self._nodes.call(self._peer, "GET", module_path(self._module), within_s=_ASK_S)
+            return cast(ModuleData, answer.data)
         return None
 
     async def allow(self) -> None:
@@ -169,9 +214,9 @@ class ModuleBackups:
         self._save_record(self._record.failed(self._command, outcome.failure, ended_s))
         return outcome.seconds
 
-    async def share(self) -> None:
-        """Exchange backup records with the peer so that both have the newer one, unless they are known to be equal."""
-        if self._shared != self._record:
+    async def share(self, *, anew: bool = False) -> None:
+        """Exchange backup records with the peer so that both have the newer one, if they may differ or with `anew`."""
+        if anew or self._shared != self._record:
             with suppress(FarmError, LookupError, TypeError, ValueError):
                 path, body = f"{module_path(self._module)}/backup-record", to_json(self._record)
                 if not self._record.is_held:
@@ -197,3 +242,8 @@ class ModuleBackups:
         self._file.try_write(record)
         if not record.is_held:
             self._hold_mark.try_remove()
+
+
+def _is_cloning(module: ModuleData | None) -> bool:
+    """Return whether a drill or a backup runs on the node whose status of the module is `module`."""
+    return bool(module and "trial" in module and module["trial"]["running"])

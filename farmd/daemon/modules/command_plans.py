@@ -67,7 +67,7 @@ def standby_drill_plan(module: str, standby: str) -> ChangePlan:
     return ChangePlan(f"Drill {module} on its standby", (PlanStep("standby-drill", text, standby),))
 
 
-def backup_plan(module: str, standby: str) -> ChangePlan:
-    """Return the plan to back `module` up on `standby`."""
-    text = f"{standby} runs the backup command on a clone of its replica. Clients notice nothing"
-    return ChangePlan(f"Back {module} up", (PlanStep("backup", text, standby),))
+def backup_plan(module: str, node: str) -> ChangePlan:
+    """Return the plan to back `module` up on `node`."""
+    text = f"{node} runs the backup command on a clone of its replica. Writes pause for less than a second"
+    return ChangePlan(f"Back {module} up", (PlanStep("backup", text, node),))

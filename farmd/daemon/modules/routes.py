@@ -179,7 +179,7 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
         return backups.merge_peer_record(body) if backups else {}
 
     async def back_up(module: str) -> Prepared:
-        """Have this standby make a backup now. The module's status tells when it has ended."""
+        """Have this standby or primary make a backup now. The module's status tells when it has ended."""
         trial = host.trial(host.supervisor(module).config.name)
         trial.refuse_backup()
         return Prepared(backup_plan(module, config.me.name), trial.back_up)
@@ -255,11 +255,9 @@ async def _footprint(host: ModuleManager, module: str) -> dict[str, list[Problem
     """Check now what the standby lacks of this primary's application, and return the problems."""
     pair = host.pair(module)
     await pair.footprint.errors()
-    problems = (
-        finding.as_problem() for finding in pair.findings() if any(kind.matches(finding) for kind in STANDBY_LACKS)
-    )
+    lacks = (finding for finding in pair.findings() if any(kind.matches(finding) for kind in STANDBY_LACKS))
     return {
-        "problems": [problem for problem in problems if problem["severity"] == Severity.ERROR],
+        "problems": [finding.as_problem() for finding in lacks if finding.kind.severity is Severity.ERROR],
         "unreplicated": [finding.as_problem() for finding in _unreplicated(host, module)],
     }
 

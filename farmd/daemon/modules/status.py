@@ -18,7 +18,6 @@ from farmd.findings.catalogue.backups import (
     BACKUP_HELD_TOO_LONG,
     BACKUP_OVERDUE,
     BACKUP_UNFINISHED,
-    BACKUP_WITHOUT_STANDBY,
 )
 from farmd.findings.catalogue.modules import (
     CHECK_FAILS,
@@ -181,8 +180,6 @@ def _backup_finding(module: ModuleData) -> Finding | None:
     age = duration(backup["age_seconds"])
     if backup.get("held"):
         return BACKUP_HELD_TOO_LONG(module=name, age=age)
-    if module["state"] == ModuleState.ALONE:
-        return BACKUP_WITHOUT_STANDBY(module=name, age=age)
     if backup["failure"]:
         return BACKUP_OVERDUE(module=name, age=age, cause=backup["failure"])
     return BACKUP_UNFINISHED(module=name, age=age)

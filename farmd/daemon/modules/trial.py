@@ -3,7 +3,7 @@
 
 Users know such a *trial* as a standby drill. `farmd.mirror.node.trial` does it, as a process of its own. This
 controller starts that when somebody asks or a trial is due, stops it when the standby is needed, and keeps the result.
-A backup that is due (`backups`) is made from the same clone.
+A backup that is due (`backups`) is made from the same clone. A primary makes a clone only for a backup.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.state_file import StateFile
 from farmd.findings.catalogue.agent import STANDBY_TEST_ABORTED, STANDBY_TEST_INTERRUPTED
 from farmd.findings.catalogue.module_commands import NOT_A_STANDBY, STANDBY_TEST_RUNNING
-from farmd.findings.catalogue.restoring import BACKUP_NEEDS_STANDBY, NO_BACKUP_COMMAND
+from farmd.findings.catalogue.restoring import BACKUP_NEEDS_REPLICA, NO_BACKUP_COMMAND
 from farmd.findings.catalogue.trials import NO_STANDBY_TEST, TRIAL_GAVE_WAY
 from farmd.host.cgroups import ControlGroup
 from farmd.host.launch import LastingProcess, Launcher
@@ -167,12 +167,12 @@ class StandbyTrial(Controller):
         self.wake()
 
     def refuse_backup(self) -> None:
-        """Raise FarmError if the module has no backup command or may make no backup, or this is no ready standby."""
+        """Raise FarmError if the module has no backup command or may make no backup, or this node cannot make one."""
         name = self._supervisor.config.name
         if self.backups is None:
             raise NO_BACKUP_COMMAND.error(module=name)
-        if not self._is_free():
-            raise BACKUP_NEEDS_STANDBY.error(module=name)
+        if not (self._is_free() or self._serves()):
+            raise BACKUP_NEEDS_REPLICA.error(module=name)
         self.backups.refuse_if_held()
 
     async def back_up(self) -> BackupData:
@@ -231,16 +231,38 @@ class StandbyTrial(Controller):
     async def _request_what_is_due(self) -> None:
         """Request a standby drill if one is wanted or due, and a backup if one is due, together if possible."""
         is_drill = self._is_asked or await self._is_due()
+        if not is_drill and self._serves():
+            await self._request_primarys_backup()
+            return
         backup = None
         if self.backups:
             self.backups.is_asked &= self._is_free()
             is_quiet = time.monotonic() >= self._settled_s and not self._does_another_run()
             if is_drill or is_quiet or self.backups.is_asked:
-                backup = self.backups.due_job(at_once=self._is_asked)
+                backup = await self.backups.standbys_job(at_once=self._is_asked)
         if is_drill or (backup and self._pair.tries_standby and not self._record.impossible):
             await self._request_drill(backup)
         if backup and not self._is_running:
             await self._submit_job(replace(bare_job(self._supervisor), backup=backup))
+
+    async def _request_primarys_backup(self) -> None:
+        """Request a backup on this primary, if it has to make one."""
+        if self.backups is None:
+            return
+        # During a pause somebody may be restoring the data by hand.
+        is_quiet = not (self._supervisor.is_paused or self._does_another_run())
+        if (is_quiet or self.backups.is_asked) and (backup := await self.backups.primarys_job()):
+            await self._submit_job(replace(bare_job(self._supervisor), backup=backup))
+
+    def _serves(self) -> bool:
+        """Return whether the real application serves on this node, and is not being updated."""
+        supervisor = self._supervisor
+        return bool(supervisor.serving) and supervisor.machine.serves and not supervisor.placement.is_updated()
+
+    def _is_in_the_way(self) -> bool:
+        """Return whether the running job must end for the real application. Only a primary's backup runs beside it."""
+        machine = self._supervisor.machine
+        return machine.runs and (self._record.is_drill or not machine.serves)
 
     def _is_free(self) -> bool:
         """Return whether this node is a ready standby whose application is not being updated, and so may drill."""
@@ -255,7 +277,7 @@ class StandbyTrial(Controller):
         """
         if self._supervisor.machine.runs:
             self._stamps_due_s = time.monotonic() + _SETTLE_S
-            if self._is_running:
+            if self._is_running and self._is_in_the_way():
                 self._stop()
         if self._supervisor.serving:
             self._save_record(self._record.served())
@@ -390,7 +412,7 @@ class StandbyTrial(Controller):
             polls += 1
             is_backing_up = self._record.makes_backup and self.backups and not self.backups.has_result
             is_replaced = self._is_asked and not is_backing_up
-            if is_replaced or self._supervisor.machine.runs or self._supervisor.placement.is_updated():
+            if is_replaced or self._is_in_the_way() or self._supervisor.placement.is_updated():
                 self._stop()
             if polls % _POLLS_PER_LOOK == 0 and not await self._launcher.runs(self._program):
                 return

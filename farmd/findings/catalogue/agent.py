@@ -184,7 +184,7 @@ NOT_RECEIVING = refusal(
 CLONE_NOT_IN_SYNC = refusal(
     "clone-failed",
     "this replica",
-    "it is not in sync with a primary, or is being compared",
+    "it is not in sync with a primary, or is being repaired",
     "Wait until both are in sync",
     runbook="test-failover",
 )
@@ -257,7 +257,8 @@ RESYNC_FAILED = warning("resync-failed", "the resync failed: {cause}", "", runbo
 RESYNC_FAILED_ON_DISK = RESYNC_FAILED.variant(
     text="the last resync failed on this node's disk (see `dmesg`): {cause}", runbook="disk-failed"
 )
-REPLICAS_DIFFER = warning("replicas-differ", "{cause}", "", runbook="replicas-differ")
+REPLICAS_DIFFER = error("replicas-differ", "{cause}", "", runbook="replicas-differ")
+"""A status shows it as a warning if some names were only not compared."""
 PEER_LOST = warning("mirror-peer-lost", "{cause}", "", runbook="node-lost")
 
 _STEPPED_DOWN = "{cause}{failure:? ({failure})}"

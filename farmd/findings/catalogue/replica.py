@@ -38,7 +38,7 @@ ACTIVITY_LOG_SILENT = ACTIVITY_LOG_UNWRITABLE.variant(about="the activity log", 
 CLONE_DISK_FULL = refusal(
     "no-room-for-clone",
     "{directory}",
-    "less than {reserve:.0%} of this disk is free",
+    "less than {reserve:.0%} of this disk is free{free:?: {free}}",
     "Make room",
     runbook="test-failover",
 )

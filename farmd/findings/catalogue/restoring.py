@@ -41,13 +41,13 @@ BACKUP_NOT_MADE = refusal(
     "backup-not-made",
     "module {module}",
     "its backup has failed: {cause}",
-    "{standby} has the command's output in /var/lib/farmd/mirrors/{module}/backup.log",
+    "{maker} has the command's output in /var/lib/farmd/mirrors/{module}/backup.log",
     runbook="backup-restore",
     raises=FarmError,
 )
-BACKUP_NEEDS_STANDBY = BACKUP_NOT_MADE.variant(
-    text="it has no standby with a current replica, which would make the backup",
-    remedy="See `farmctl status {module}`. Until then, dump the data on the primary with the application's own tool",
+BACKUP_NEEDS_REPLICA = BACKUP_NOT_MADE.variant(
+    text="a backup needs a ready standby, or a primary that serves",
+    remedy="See `farmctl status {module}`",
 )
 BACKUP_NEEDS_CONFIRMATION = BACKUP_NOT_MADE.variant(
     text="its mirror is new, and a backup of an empty database would become the latest",

@@ -14,11 +14,11 @@ from farmd.base.net.rpc_format import Message
 
 @dataclass(frozen=True, slots=True)
 class StreamWrites:
-    """The 64 KiB ranges of the standby's replica that the replication stream has written."""
+    """The 64 KiB ranges of a replica that the replication stream, or on a primary its programs, have written."""
 
     pieces: list[int]
     turn: int
-    """Rises when a resync, a repair or a new stream begins. The replica may then have changes that no piece names."""
+    """Changes with each resync, repair, stream and mount. The replica may then have changes that no piece names."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +34,7 @@ class VerbOptions:
     is_peer_off: Annotated[bool, SPARSE] = False
     """See `Promote.is_peer_off`."""
     by_itself: Annotated[bool, SPARSE] = False
-    """farmd asks for a module. The request never expires: a late failover still helps."""
+    """farmd asks, and no person. The request never expires: a late failover still helps. A verify spares clients."""
     for_removal: Annotated[bool, SPARSE] = False
     give_up: Annotated[bool | None, SPARSE] = None
     rate_bytes_s: Annotated[int | None, SPARSE] = None
@@ -93,5 +93,11 @@ class PauseReplica(MirrorAgentCall[None], name="pause"):
     ms: int
 
 
+class PausePrimary(MirrorAgentCall[None], name="pause-primary"):
+    """Make the changes of a primary's programs wait for `ms` milliseconds. 0 resumes at once."""
+
+    ms: int
+
+
 class TakeWrites(MirrorAgentCall[StreamWrites], name="written", reply_key="data"):
-    """Return where a secondary's stream has written since the last such call."""
+    """Return where a secondary's stream, or a primary's programs, have written since the last such call."""

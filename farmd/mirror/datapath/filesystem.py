@@ -145,8 +145,8 @@ If a file that was left out changes, the data path drops the peer, and the peer 
 class MirrorFileSystem:
     """The mounted directory of a primary. Call `unmount` and then `close` when it is no longer needed.
 
-    `attach`, `freeze`, `look_up`, `checkpoint` and `report_again` wait for changes under way. So the thread that calls
-    `confirm` must not call them.
+    `attach`, `freeze`, `pause`, `look_up`, `checkpoint` and `report_again` wait for changes under way. So the thread
+    that calls `confirm` must not call them.
     """
 
     def __init__(self, settings: MountSettings) -> None:
@@ -244,6 +244,10 @@ class MirrorFileSystem:
     def thaw(self) -> None:
         """End the freeze: the changes that have waited begin."""
         self._lib.mirror_thaw(self._fs)
+
+    def pause(self, ms: int) -> None:
+        """Make changes wait for `ms` milliseconds, whatever a freeze does; 0: go on. On return none is under way."""
+        self._lib.mirror_pause(self._fs, ms)
 
     def unknown_names(self) -> set[bytes]:
         """Return the handles of files that are still linked, but only under names that the data path does not know."""

@@ -32,6 +32,7 @@ from farmd.mirror.connection.agent_calls import (
     GetAgentStatus,
     IsReplaced,
     MirrorAgentCall,
+    PausePrimary,
     PauseReplica,
     RunVerb,
     TakeWrites,
@@ -105,8 +106,12 @@ class AgentCalls:
             case PauseReplica():
                 await self._agent.secondary.pause(call.ms)
                 return {}
+            case PausePrimary():
+                await self._agent.primary.pause(call.ms)
+                return {}
             case TakeWrites():
-                return call.reply(await self._agent.secondary.written())
+                side = self._agent.primary if self._agent.primary.is_mounted else self._agent.secondary
+                return call.reply(await side.written())
         raise UNKNOWN_CALL.error(what=repr(what))
 
     async def _is_replaced(self) -> bool:
@@ -179,7 +184,9 @@ class AgentCalls:
         if verb in ("verify", "diff"):
             agent, repair = self._agent, bool(body.repair)
             connected = agent.peer.control is not None
-            job = await agent.comparisons.begin(PassMode[verb.upper()], REQUEST_S, connected=connected, repair=repair)
+            job = await agent.comparisons.begin(
+                PassMode[verb.upper()], REQUEST_S, connected=connected, repair=repair, is_gentle=body.by_itself
+            )
             return {"text": f"{verb} has begun", "job": job.number}
         if verb == "resync" and body.rate_bytes_s is not None:
             return await self._limit(body.rate_bytes_s)

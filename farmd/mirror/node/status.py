@@ -228,7 +228,9 @@ def _findings(agent: Agent, *, in_sync: bool, connected: bool) -> AgentStatus:
         agent.own_files.finding,
         agent.snapshot.finding,
         _secondarys_disk_finding(agent, in_sync=in_sync),
-        REPLICAS_DIFFER(cause=differences) if differences else None,
+        REPLICAS_DIFFER(cause=differences, is_damage=agent.resync.last_verify.has_found_damage)
+        if differences
+        else None,
     ]
     # While a promotion waits for the arbiter, `agent.failure` already says that the arbiter is silent.
     unready = "" if agent.questions.error_while_claiming() else agent.failover.why_unready()

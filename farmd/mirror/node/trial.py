@@ -15,6 +15,7 @@ the agent pauses the primary's stream of changes. FOLDER is the mirror's folder:
     FOLDER/trial.log      what the application wrote
 
 If a backup is due, the module's backup command gets the clone first. It leaves `backup-result` and `backup.log`.
+A primary makes such a clone only for a backup. It pauses its own programs' changes, and goes on while it is primary.
 Containers and guests are started by a program of their own in place of the sandbox (`farmd.sandbox.on_node`).
 """
 
@@ -51,9 +52,11 @@ from farmd.findings.catalogue.agent import (
     SANDBOX_FAILED,
     STANDBY_TEST_ABORTED,
     STANDBY_TEST_INTERRUPTED,
+    UNKNOWN_CALL,
 )
+from farmd.findings.catalogue.backups import PRIMARY_CANNOT_PAUSE
 from farmd.findings.catalogue.trials import TRIAL_GAVE_WAY
-from farmd.mirror.connection.agent_calls import GetAgentStatus, MirrorAgentCall, PauseReplica, TakeWrites
+from farmd.mirror.connection.agent_calls import GetAgentStatus, MirrorAgentCall, PausePrimary, PauseReplica, TakeWrites
 from farmd.mirror.datapath.guard_mounts import backing
 from farmd.mirror.datapath.image import loop_on
 from farmd.mirror.datapath.replica_state import beside
@@ -115,7 +118,7 @@ async def _run_drill(folder: Path, config: MirrorConfig, job: SandboxJob) -> Tri
     """Clone the replica, run the backup command and the application on the clone as `job` asks, and return the outcome.
 
     `folder` holds the mirror's state. Raises FarmError or OSError, also if farmd stops the drill, the disk runs short
-    of room, or the replica is no longer a standby in sync.
+    of room, or the replica loses its role.
     """
     log = folder / "trial.log"
     if job.program and not job.backup:  # A clone would be made in vain.
@@ -126,11 +129,12 @@ async def _run_drill(folder: Path, config: MirrorConfig, job: SandboxJob) -> Tri
     with ExitStack() as held:
         held.callback(asyncio.create_task(line.listen(lambda _: None)).cancel)
         held.callback(line.close)
-        clones = _empty_clones(folder, config, held)
+        is_primary = not job.is_drill and (await GetAgentStatus().send(line.ask))["role"] == "primary"
+        clones = _empty_clones(folder, config, held, is_primary=is_primary)
 
         async def work() -> TrialOutcome:
             """Make the clones, run the backup if one is due, and then the drill."""
-            paused_ms = await _clone_one_moment(line, clones)
+            paused_ms = await _clone_one_moment(_StreamControl(line, clones, is_primary=is_primary), clones)
             places = {
                 directory.path: _place_of(clone, held)
                 for directory, clone in zip(config.directories, clones, strict=True)
@@ -147,7 +151,8 @@ async def _run_drill(folder: Path, config: MirrorConfig, job: SandboxJob) -> Tri
                 outcome = await _run_sandbox(cloned, log) if job.is_drill else TrialOutcome(True, "")
             return replace(outcome, paused_ms=paused_ms)
 
-        tasks = [asyncio.create_task(work()), asyncio.create_task(_watch(line, clones, _stop_event(folder, held)))]
+        watching = _watch(line, clones, _stop_event(folder, held), is_primary=is_primary)
+        tasks = [asyncio.create_task(work()), asyncio.create_task(watching)]
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         for task in tasks:
             task.cancel()
@@ -155,11 +160,16 @@ async def _run_drill(folder: Path, config: MirrorConfig, job: SandboxJob) -> Tri
         return done.pop().result()
 
 
-def _empty_clones(folder: Path, config: MirrorConfig, held: ExitStack) -> list[DirectoryClone]:
-    """Create an empty clone beside each mirrored directory, kept open by `held`. Raises Refused without room."""
+def _empty_clones(folder: Path, config: MirrorConfig, held: ExitStack, *, is_primary: bool) -> list[DirectoryClone]:
+    """Create an empty clone beside each mirrored directory, kept open by `held`. Raises Refused without room.
+
+    A primary's clone lacks the excluded files, as the standby does: PostgreSQL would not start beside its pid file.
+    """
     clones = [
         (ImageClone if directory.image_bytes else DirectoryClone)(
-            backing(folder, directory), held.enter_context(private_folder(beside(directory, _CLONE))) / _INSIDE
+            backing(folder, directory),
+            held.enter_context(private_folder(beside(directory, _CLONE))) / _INSIDE,
+            directory.exclude if is_primary else (),
         )
         for directory in config.directories
     ]
@@ -190,19 +200,20 @@ def _stop_event(folder: Path, held: ExitStack) -> asyncio.Event:
     return stopped
 
 
-async def _watch(line: Line, clones: list[DirectoryClone], stopped: asyncio.Event) -> TrialOutcome:
+async def _watch(line: Line, clones: list[DirectoryClone], stopped: asyncio.Event, *, is_primary: bool) -> TrialOutcome:
     """Wait until the drill must end, and then raise FarmError. Never returns.
 
     The drill must end when `stopped` is set, the disk of a clone is nearly full, or the agent on `line` no longer
-    reports a standby in sync.
+    reports a standby in sync, or with `is_primary` a primary.
     """
 
     async def follow_agent() -> None:
-        """Set `stopped` once the agent is unreachable, or is no longer a secondary in sync."""
+        """Set `stopped` once the agent is unreachable, or has lost its role."""
         with suppress(FarmError):
             while True:
                 status = await GetAgentStatus().send(line.ask)
-                if status["role"] != "secondary" or not status["in_sync"]:
+                is_standby = status["role"] == "secondary" and status["in_sync"]
+                if not (status["role"] == "primary" if is_primary else is_standby):
                     break
                 await asyncio.sleep(_WATCH_S)
         stopped.set()
@@ -270,9 +281,10 @@ def _place_of(clone: DirectoryClone, devices: ExitStack) -> CheckedPath:
 
 
 class _StreamControl:
-    """Pauses the stream, and tells the clones which *pieces* (ranges of 64 KiB) it has written."""
+    """Pauses the stream or a primary's programs, and tells the clones which *pieces* of 64 KiB they have written."""
 
-    def __init__(self, line: Line, clones: list[DirectoryClone]) -> None:
+    def __init__(self, line: Line, clones: list[DirectoryClone], *, is_primary: bool) -> None:
+        self._pause_call: type[PausePrimary | PauseReplica] = PausePrimary if is_primary else PauseReplica
         self._line = line
         self._clones = clones
         self._writers_begun: int | None = None
@@ -285,7 +297,7 @@ class _StreamControl:
         Raises FarmError if the agent refuses, or a resync, repair or new stream has begun meanwhile.
         """
         until_ns = time.time_ns()
-        await self._ask(PauseReplica(ms=pause_ms))
+        await self._ask(self._pause_call(ms=pause_ms))
         pieces: set[int] = set()
         while True:
             answer = await self._ask(TakeWrites())
@@ -300,23 +312,24 @@ class _StreamControl:
 
     async def resume(self) -> None:
         """Let the paused stream continue at once."""
-        await self._ask(PauseReplica(ms=0))
+        await self._ask(self._pause_call(ms=0))
 
     async def _ask(self, call: MirrorAgentCall[Reply]) -> Reply:
-        """Send `call` to the agent and return its reply. Any failure raises TRIAL_GAVE_WAY."""
+        """Send `call` to the agent and return its reply. Raises TRIAL_GAVE_WAY, unless the agent is too old."""
         try:
             return await call.send(self._line.ask)
         except FarmError as error:
+            if UNKNOWN_CALL.matches(error):  # The agent is of release 7227c079.
+                raise PRIMARY_CANNOT_PAUSE.error() from error
             raise TRIAL_GAVE_WAY.error() from error
 
 
-async def _clone_one_moment(line: Line, clones: list[DirectoryClone]) -> int:
+async def _clone_one_moment(stream: _StreamControl, clones: list[DirectoryClone]) -> int:
     """Make the clones equal to the replica as it is at one moment. Return for how many ms the primary had to wait.
 
-    The last round of copying runs while the agent on `line` pauses the replication stream. Raises FarmError, for
-    example if too much is written for that round to fit into the pause.
+    The last round of copying runs while `stream` is paused. Raises FarmError, for example if too much is written for
+    that round to fit into the pause.
     """
-    stream = _StreamControl(line, clones)
     for number in range(_MOST_ROUNDS):
         await stream.pause(1)
         if (took_s := await _copy_round(clones, _EARLY_NICE, is_hurried=number > 1)) < _SHORT_S:

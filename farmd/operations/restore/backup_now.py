@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Has a module's standby make a backup now, and waits for the result."""
+"""Has a module's standby, or else its primary, make a backup now, and waits for the result."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ def back_up_now(cluster: Clients, module: ModuleConfig) -> Steps[None]:
     name = module.name
     if module.pair is None or module.pair.backup is None:
         raise restoring.NO_BACKUP_COMMAND.error(module=name)
-    standby = _standby(cluster, name, module.pair.nodes)
-    client = cluster.patient(ANSWER_S).on(standby).client()
+    maker = _maker(cluster, name, module.pair.nodes)
+    client = cluster.patient(ANSWER_S).on(maker).client()
     asked: BackupData = client.back_up(name).data
     backup = asked
-    yield Progress("backup", f"{standby} clones its replica of {name}, and runs the backup command", standby)
+    yield Progress("backup", f"{maker} clones its replica of {name}, and runs the backup command", maker)
 
     def has_ended() -> bool:
         """Fetch the state of the module's backups, and return whether the one that was asked for is over."""
@@ -37,16 +37,18 @@ def back_up_now(cluster: Clients, module: ModuleConfig) -> Steps[None]:
     is_over = yield from wait(has_ended, within_s, what=f"the backup of {name}", every_s=_POLL_S)
     if not is_over or backup["failure"] or backup.get("answers", 0) <= asked.get("answers", 0):
         cause = backup["failure"] or "it was cut off, as by a failover or a restart of farmd"
-        raise restoring.BACKUP_NOT_MADE.error(module=name, cause=cause, standby=standby)
+        raise restoring.BACKUP_NOT_MADE.error(module=name, cause=cause, maker=maker)
     text = f"{name} is backed up, with the data of {backup['at']}"
-    yield Progress(
-        "done", text, standby, outcome="done", kind="result", answer=envelope("Backup", backup, node=standby)
-    )
+    yield Progress("done", text, maker, outcome="done", kind="result", answer=envelope("Backup", backup, node=maker))
 
 
-def _standby(cluster: Clients, module: str, nodes: tuple[str, ...]) -> str:
-    """Return the one of `nodes` that is the ready standby of `module`. Raises FarmError if neither is."""
-    for node, state in pair_states(cluster, module, nodes).items():
+def _maker(cluster: Clients, module: str, nodes: tuple[str, ...]) -> str:
+    """Return the one of `nodes` that is the ready standby of `module`, or else its primary. Raises FarmError."""
+    states = pair_states(cluster, module, nodes)
+    for node, state in states.items():
         if (state.module["state"], state.module["readiness"]) == ("SECOND", "Ready"):
             return node
-    raise restoring.BACKUP_NEEDS_STANDBY.error(module=module)
+    for node, state in states.items():
+        if state.is_primary:
+            return node
+    raise restoring.BACKUP_NEEDS_REPLICA.error(module=module)

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Clones a directory while it is being written. Each round copies what has changed since the previous round.
 
-A `trial`, the test start of an application on the secondary, runs on such a clone.
+A `trial`, the test start of an application on the secondary, runs on such a clone. So does a backup.
 The last round has to run while nothing changes. Then the clone has the directory's folders, files and symlinks as they
 are at that moment. It does not keep the times of folders, and each name of a hard-linked file is a file of its own.
 
@@ -27,12 +27,13 @@ from farmd.base import libc
 from farmd.base.files import btrfs
 from farmd.base.files.durable import write_all
 from farmd.base.files.handles import OpenFd, scoped
+from farmd.base.phrases import in_bytes
 from farmd.config.mirror.reader import IMAGE_FILE
 from farmd.findings.catalogue.replica import CLONE_DISK_FULL, NO_ROOM_FOR_CLONE
 from farmd.mirror.activitylog.ranges import Range, split_data_and_holes
 from farmd.trees import attributes
 from farmd.trees.beneath import SuppressGone, open_below, open_regular, remove_tree
-from farmd.trees.native import PIECE_BYTES, PIECES
+from farmd.trees.native import PIECE_BYTES, PIECES, excludes
 from farmd.trees.reflinks import FICLONE, mkdir_and_test_sharing
 
 _BLOCK_BYTES = 1 << 20
@@ -80,9 +81,12 @@ class ClonePace:
 class DirectoryClone:
     """A clone of `source` at `place`. It shares blocks with the source if the file system can do that."""
 
-    def __init__(self, source: Path, place: Path) -> None:
-        """Make the empty folder `place`. Raises OSError. Call `check_room` before the first round."""
-        self._source, self.place = source, place
+    def __init__(self, source: Path, place: Path, excluded: tuple[str, ...] = ()) -> None:
+        """Make the empty folder `place`. Raises OSError. Call `check_room` before the first round.
+
+        The clone lacks what the patterns `excluded` name.
+        """
+        self._source, self.place, self._excluded = source, place, excluded
         # Files share blocks only within one file system. If the replicated directory has its own, `place` is not on it.
         self.shares = mkdir_and_test_sharing(place) and _is_one_file_system(source, place)
         self._known: dict[str, tuple[int, int, int]] = {}
@@ -138,8 +142,11 @@ class DirectoryClone:
             folder = folders.pop()
             with SuppressGone(errno.EXDEV), self._folder(folder) as fd:
                 for name in os.listdir(fd):
+                    path = os.path.join(folder, name)
+                    if excludes(self._excluded, os.fsencode(path)):
+                        continue
                     with SuppressGone():
-                        path, status = os.path.join(folder, name), os.lstat(name, dir_fd=fd)
+                        status = os.lstat(name, dir_fd=fd)
                         yield path, status
                         if stat.S_ISDIR(status.st_mode):
                             folders.append(path)
@@ -284,7 +291,10 @@ def room_bytes(clone: DirectoryClone) -> int:
     disk = os.statvfs(clone.place)
     room = disk.f_bavail * disk.f_frsize - int(_RESERVE * disk.f_blocks * disk.f_frsize)
     if room < 0 or disk.f_favail < _RESERVE * disk.f_files:
-        raise CLONE_DISK_FULL.error(directory=str(clone.place.resolve().parents[1]), reserve=_RESERVE)
+        free = f"{in_bytes(disk.f_bavail * disk.f_frsize)} of {in_bytes(disk.f_blocks * disk.f_frsize)}"
+        if room >= 0:
+            free = f"{disk.f_favail} of {disk.f_files} inodes"
+        raise CLONE_DISK_FULL.error(directory=str(clone.place.resolve().parents[1]), reserve=_RESERVE, free=free)
     return room
 
 
@@ -296,8 +306,10 @@ def check_room(clones: Sequence[DirectoryClone]) -> None:
         needed[device] += clone.needs_bytes
         room = room_bytes(clone)  # Even a clone that shares blocks needs room for what the trial writes.
         if room < needed[device]:
-            size = needed[device] / 1e9
-            cause = f"the drill's clone of the data needs {size:.1f} GB here, and only {room / 1e9:.1f} GB can be used"
+            cause = (
+                f"a clone of the data needs {in_bytes(needed[device])} here, and only {in_bytes(room)} can be used, "
+                f"as {_RESERVE:.0%} of the disk must stay free"
+            )
             step = (
                 "Make room, or keep the directory and the folder above it on one XFS or Btrfs, "
                 "where a clone needs almost no space"

@@ -98,6 +98,12 @@ class ThawChanges(MountingCall[None], name="thaw"):
     """Let waiting changes go on."""
 
 
+class PauseChanges(MountingCall[None], name="pause-changes"):
+    """Make changes wait for so long; 0: go on at once."""
+
+    ms: int
+
+
 class BeginCheckpoint(MountingCall[None], name="checkpoint"):
     """Begin to sync both replicas."""
 
@@ -230,7 +236,7 @@ class PauseStream(ReceivingCall[None], name="pause"):
 
 
 class TakePieces(ReceivingCall[list[int]], name="written", reply_key="pieces"):
-    """Return where the stream has written since the last such command."""
+    """Return where this process has written since the last such command. A primary's child answers it, too."""
 
 
 class WorkerEvent(Declared):

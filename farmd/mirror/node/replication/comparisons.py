@@ -7,7 +7,7 @@ import asyncio
 import os
 import time
 from collections.abc import Awaitable, Callable, Coroutine
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from farmd.base.envelope import error_data
@@ -27,6 +27,7 @@ from farmd.mirror.node.replication.resync import (
 from farmd.mirror.protocol import commands as do
 from farmd.mirror.protocol import events as on
 from farmd.mirror.protocol.requests import MirrorRequest, ResyncRequest, VerifyRequest
+from farmd.mirror.resync import gentle
 from farmd.mirror.resync.frames import WRITE_LESS
 from farmd.mirror.resync.recheck import is_unchanged_since, paths_to_recheck
 from farmd.trees.checksum import Difference, DifferenceKind, PassMode, Reads
@@ -70,16 +71,20 @@ class Comparisons:
         self.job: Job | None = None
         self._requested: Job | None = None
         """The verify for which `begin` awaits the core's answer."""
+        self._is_gentle = False
+        """Nobody waits for the requested verify, so it must not hold applications up."""
         self._repair_is_open = False
         """A repair of the peer's replica is not complete. After a failed repair this stays True until the next
         verify."""
 
-    async def begin(self, what: PassMode, timeout_s: float, *, connected: bool, repair: bool = False) -> Job:
+    async def begin(
+        self, what: PassMode, timeout_s: float, *, connected: bool, repair: bool = False, is_gentle: bool = False
+    ) -> Job:
         """Start a diff or a verify (`what`) of both replicas in the background, and return its job.
 
         A verify first waits up to `timeout_s` for the state machine's consent; with `repair` it also overwrites what
         differs on the peer. Raises PeerError if the peer is not `connected`, and Refused if a comparison or resync
-        runs, or this node may not verify.
+        runs, or this node may not verify. With `is_gentle` a verify leaves large, busy files out: see `gentle`.
         """
         self.refuse_to_begin(what, connected=connected)
         before = self.job
@@ -87,7 +92,7 @@ class Comparisons:
         if what is PassMode.DIFF:
             self._tasks.start(self._run_job(job, self._diff()))
             return job
-        self._requested = job
+        self._requested, self._is_gentle = job, is_gentle
         try:
             await self._submit(VerifyRequest(repair), timeout_s)
         except FarmError:
@@ -129,7 +134,8 @@ class Comparisons:
         job, self._requested = self._requested, None
         if job is not None:
             job.state, job.result = "running", {}  # The request may have waited while a connection was lost.
-            self._tasks.start(self._run_job(job, self._verify(command)))
+            work = self._verify_gently(command) if self._is_gentle else self._verify(command)
+            self._tasks.start(self._run_job(job, work))
 
     async def _diff(self) -> dict[str, Any]:
         """Compare both replicas without changing them. Return the report, with an estimate of a resync's duration."""
@@ -164,6 +170,46 @@ class Comparisons:
         self._save_result(differences, not_compared, has_disk_errors=bool(result["disk_errors"]))
         self._post(on.VerifyEnded(command.session, differences, not_compared))
         return result
+
+    async def _verify_gently(self, command: do.Verify) -> dict[str, Any]:
+        """Compare the replicas as `_verify` does, but freeze changes only for moments, and repair nothing."""
+        try:
+            counters, findings = await self._compare_all(PassMode.VERIFY)
+        except TooManyFindings as error:
+            counters, findings = None, error.first_findings
+            too_many = error
+        confirmed = await gentle.confirm_gently(
+            findings, self._resync.root, self._settle, self._compare_again, self._compare_frozen
+        )
+        differences = sum(finding.kind not in NOT_COMPARED for finding in confirmed.lasting)
+        not_compared = len(confirmed.lasting) - differences
+        if differences or (counters and not self._resync.last_verify.differences):
+            self._save_result(differences, not_compared, has_disk_errors=bool(disk_errors(confirmed.lasting)))
+        if counters is None:
+            raise too_many
+        self._post(on.VerifyEnded(command.session, differences, not_compared + len(confirmed.busy)))
+        counters |= {"errors": not_compared, "files_changing": len(confirmed.busy)}
+        busy = [replace(finding, kind=DifferenceKind.CHANGING) for finding in confirmed.busy]
+        return self._outcome(counters, [*confirmed.lasting, *busy]) | {"repaired": False}
+
+    async def _settle(self) -> None:
+        """Return when the peer has applied every change that began before. Raises TimedOut if it is too far behind."""
+        try:
+            async with changes_frozen(self._primary):
+                await self._primary.await_acks(gentle.FREEZE_S)
+        except TimeoutError as error:
+            raise VERIFY_INCONCLUSIVE.error(freeze_s=gentle.FREEZE_S, write_less=WRITE_LESS) from error
+
+    async def _compare_again(self, names: tuple[bytes, ...]) -> list[Difference]:
+        """Compare the paths `names` while applications write, and return the first differences."""
+        try:
+            return (await self._compare_all(PassMode.VERIFY, names))[1]
+        except TooManyFindings as error:
+            return error.first_findings
+
+    async def _compare_frozen(self, names: tuple[bytes, ...]) -> list[Difference]:
+        """Compare the paths `names` while changes are frozen for a moment. Raises TimedOut if that is too short."""
+        return (await self._recheck(self._epoch(), names, repair=False, freeze_s=gentle.FREEZE_S))[1]
 
     async def _find_differences(self, epoch: int, *, repair: bool) -> tuple[dict[str, int], list[Difference]]:
         """Compare the replicas while they are in use. Return the counters and the confirmed differences.
@@ -240,26 +286,28 @@ class Comparisons:
                 await asyncio.sleep(attempt)  # applications go on meanwhile
         return await self._recheck(epoch, names, repair=repair)
 
-    async def _compare_all(self, mode: PassMode) -> tuple[dict[str, int], list[Difference]]:
-        """Compare the contents of all files in one pass of `mode`. Return the counters and the differences."""
+    async def _compare_all(
+        self, mode: PassMode, only: tuple[bytes, ...] | None = None
+    ) -> tuple[dict[str, int], list[Difference]]:
+        """Compare the contents of all files, or `only` some, in one pass of `mode`. Return counters and differences."""
         self._resync.running = RunningWork(mode.name.lower())
         try:
-            return await self._resync.run_pass(mode, Reads.CONTENTS)
+            return await self._resync.run_pass(mode, Reads.CONTENTS, only=only)
         finally:
             self._resync.running = None
 
     async def _recheck(
-        self, epoch: int, names: tuple[bytes, ...], *, repair: bool
+        self, epoch: int, names: tuple[bytes, ...], *, repair: bool, freeze_s: float = 0.0
     ) -> tuple[dict[str, int], list[Difference]]:
         """Compare the paths `names` again while changes are frozen. Return the counters and the differences.
 
         With `repair`, differing files are copied to the peer, and the replication stream then restarts under `epoch`.
-        Raises VERIFY_INCONCLUSIVE if all this takes longer than `freeze_s`.
+        Raises VERIFY_INCONCLUSIVE if all this takes longer than `freeze_s`, by default the mirror's.
         """
-        resync, primary, freeze_s = self._resync, self._primary, self._resync.config.freeze_s
+        resync, primary, freeze_s = self._resync, self._primary, freeze_s or self._resync.config.freeze_s
         try:
             async with asyncio.timeout(freeze_s), changes_frozen(primary):
-                await primary.await_acks()
+                await primary.await_acks(freeze_s)
                 resync.running = RunningWork("repair" if repair else "verify", freezes_changes=True)
                 if not repair:
                     return await resync.run_pass(PassMode.VERIFY, Reads.CONTENTS, only=names)

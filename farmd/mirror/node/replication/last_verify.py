@@ -95,6 +95,11 @@ class LastVerify:
         self.differences, self._not_compared = message.differences, message.not_compared
         self._unreadable_on, self._is_damaged = message.unreadable_on, False
 
+    @property
+    def has_found_damage(self) -> bool:
+        """Whether files differ, or a disk could not read some. Other names that were not compared prove nothing."""
+        return bool(self.differences or self._unreadable_on)
+
     def doubts_this_replica(self, history: History) -> bool:
         """Return whether this replica is the suspect one: the replicas differ, and the peer was primary last.
 

@@ -21,6 +21,7 @@ from farmd.config.mirror.reader import MirrorConfig
 from farmd.findings.catalogue.agent import NOT_MOUNTED, UNMOUNTED
 from farmd.findings.catalogue.replica import DATA_PATH_WORK_FAILED
 from farmd.findings.catalogue.resync import LOG_RESYNC_GIVEN_UP
+from farmd.mirror.connection.agent_calls import StreamWrites
 from farmd.mirror.connection.peer import MirrorPeer
 from farmd.mirror.datapath import directories, guard_mounts
 from farmd.mirror.datapath.filesystem import MountSettings, MountState
@@ -345,6 +346,17 @@ class PrimarySide:
             self.last_stats = stats or {}
         return self.last_stats
 
+    # ---- what a backup needs ----
+
+    async def pause(self, ms: int) -> None:
+        """Make changes wait for `ms` milliseconds; 0: go on at once. Raises KernelError if nothing is mounted."""
+        await calls.PauseChanges(ms).send(self._data_path().do)
+
+    async def written(self) -> StreamWrites:
+        """Return which 64 KiB ranges programs have written since the last call. Raises as `pause` does."""
+        child = self._data_path()
+        return StreamWrites(await calls.TakePieces().send(child.do), child.pid)
+
     # ---- what a resync needs ----
 
     async def freeze(self) -> None:
@@ -358,10 +370,10 @@ class PrimarySide:
             self._child.is_frozen = False
         await self._do_if_mounted(calls.ThawChanges())
 
-    async def await_acks(self) -> None:
-        """Wait until the peer has applied every change. Raises TimeoutError after the mirror's `freeze_s`."""
+    async def await_acks(self, within_s: float) -> None:
+        """Wait until the peer has applied every change. Raises TimeoutError after `within_s`."""
         try:
-            await calls.AwaitAcks(timeout_ms=int(self._config.freeze_s * 1000)).send(self._data_path().do)
+            await calls.AwaitAcks(timeout_ms=int(within_s * 1000)).send(self._data_path().do)
         except KernelError as error:
             raise TimeoutError("the peer is behind") from error
 

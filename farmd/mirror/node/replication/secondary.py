@@ -80,6 +80,8 @@ class SecondarySide:
         """Counts the streams, resyncs and passes that have begun to change the replica."""
         self._outcomes: dict[int, asyncio.Future[calls.PassEnded]] = {}
         """The future result of each running pass or resync, by token."""
+        self._comparing: set[int] = set()
+        """The tokens of those that change nothing, so that the replica can be cloned meanwhile."""
         self._names: dict[int, list[list[bytes]]] = {}
         self.progress: PassProgress | None = None
         """Counters of the running pass, if there is one."""
@@ -151,7 +153,7 @@ class SecondarySide:
     async def pause(self, ms: int) -> None:
         """Let the primary's changes wait for `ms` milliseconds, so that this replica stays as it is; 0: go on at once.
 
-        Raises Refused without a stream, or during a pass or resync.
+        Raises Refused without a stream, or during a repair or resync.
         """
         await calls.PauseStream(ms).send(self._stream_child().do)
 
@@ -159,14 +161,14 @@ class SecondarySide:
         """Return which 64 KiB ranges the replication stream has written since the last call.
 
         The result also has a counter that rises with each new stream, resync or repair. Raises Refused without a
-        stream, or during a comparison or resync.
+        stream, or during a repair or resync.
         """
         turn = self._writers_begun
         return StreamWrites(await calls.TakePieces().send(self._stream_child().do), turn)
 
     def _stream_child(self) -> ChildProcess:
-        """Return the child process that applies the stream. Raises Refused without a stream, or in a pass or resync."""
-        if self._child is None or self._child is not self._with_stream or self._outcomes:
+        """Return the child process that applies the stream. Raises Refused without one, or in a repair or resync."""
+        if self._child is None or self._child is not self._with_stream or self._outcomes.keys() - self._comparing:
             raise CLONE_NOT_IN_SYNC.error()
         return self._child
 
@@ -298,7 +300,12 @@ class SecondarySide:
                 await calls.AddPassPaths(token, part).send(child.do)
             await command.send(child.do, sock.fileno())
 
-        answer = await self._answer_after(token, sock, begin)
+        if not changes:
+            self._comparing.add(token)
+        try:
+            answer = await self._answer_after(token, sock, begin)
+        finally:
+            self._comparing.discard(token)
         self._is_read_from_disk |= from_disk and answer.error is None
         if changes:
             self._distrust_if_failed(answer)

@@ -24,6 +24,11 @@ from farmd.sandbox.job import BACKUP_RESULT, BackupOutcome
 MODULE = 'mode = "mirror"\nnodes = ["node1", "node2"]\ndirectories = ["/srv/db"]\nservices = ["db"]\n[backup]\n'
 HOUR_S = 3600
 MIDNIGHT_S = 20_000 * 24 * HOUR_S
+NODES = ("primary", "standby")
+
+
+def module_status(state, *, is_cloning=False):
+    return {"state": state, "readiness": "Ready", "trial": {"running": is_cloning}}
 
 
 class TwoKeepers:
@@ -33,6 +38,8 @@ class TwoKeepers:
         """The nodes in `new` have no mirror yet."""
         self.folder, self.now_s, self.events, self.is_cut = folder, MIDNIGHT_S + 10 * HOUR_S, [], False
         clock = SimpleNamespace(time=lambda: self.now_s, localtime=lambda _: Mock(tm_gmtoff=2 * HOUR_S))
+        clock.monotonic = clock.time
+        self.modules = {node: module_status("SECOND" if node == "standby" else "PRIM") for node in NODES}
         monkeypatch.setattr(backups, "time", clock)
         for name in {"primary", "standby"}.difference(new):
             self.make_mirror(name)
@@ -52,9 +59,11 @@ class TwoKeepers:
     def emit(self, kind, *_):
         self.events.append(kind)
 
-    async def call(self, peer, _method, _path, body, **_):
+    async def call(self, peer, method, _path, body=None, **_):
         if self.is_cut:
             raise FarmError(peer, "it does not answer", "")
+        if method == "GET":
+            return Mock(data=self.modules[peer])
         return Mock(data=self.nodes[peer].merge_peer_record(from_json(BackupRecord, body)))
 
     def run(self, hours, failure="", node="standby"):
@@ -69,6 +78,22 @@ class TwoKeepers:
                 self.nodes[node].conclude(None)
             self.now_s += 60
         return times
+
+    async def run_both(self, minutes, failing=(), nodes=NODES):
+        """Return who has made or tried a backup, and after how many minutes."""
+        tries = []
+        for minute in range(minutes):
+            for node in nodes:
+                keeper = self.nodes[node]
+                await keeper.share()
+                if await (keeper.primarys_job() if node == "primary" else keeper.standbys_job(at_once=False)):
+                    tries.append((node, minute))
+                    outcome = BackupOutcome(self.now_s, 0, "it failed" if node in failing else "")
+                    (self.folder / node / BACKUP_RESULT).write_text(json.dumps(asdict(outcome)))
+                    keeper.conclude(None)
+                    await keeper.share()
+            self.now_s += 60
+        return tries
 
     def said(self, state="PRIM"):
         module = {"name": "db", "mode": "mirror", "state": state, "wanted": True, "serving": True, "checks": []}
@@ -154,7 +179,7 @@ def test_the_primary_tells_the_age_without_a_standby_and_after_its_own_restart(p
     pair.now_s += 48 * HOUR_S
     pair.start()
     (said,) = pair.said("ALONE")
-    assert f"for 2d0{hours_with_standby}h, as it has no standby" in said
+    assert f"for 2d0{hours_with_standby}h" in said
 
 
 def test_a_clone_that_cannot_be_made_fails_the_backup_and_a_failover_does_not(pair):
@@ -198,3 +223,34 @@ def test_a_backup_that_is_asked_for_is_made_once_though_none_is_due(pair):
     assert pair.run(1) == ["13:00"]
 
     assert (standby.data["asked"], standby.data["answers"]) == (False, 1)
+
+
+async def test_a_primary_leaves_the_backup_to_a_ready_standby(pair):
+    assert await pair.run_both(30, nodes=["primary"]) == []
+    assert await pair.run_both(30) == [("standby", 0)]
+
+
+@pytest.mark.parametrize("is_gone", [True, False], ids=["gone", "behind"])
+async def test_a_primary_keeps_the_schedule_when_it_has_waited_for_its_standby(pair, is_gone):
+    pair.is_cut, pair.modules["standby"] = is_gone, module_status("WAIT")
+    assert await pair.run_both(16 * 60, nodes=["primary"]) == [("primary", 5), ("primary", 15 * 60 + 5)]
+    pair.is_cut, pair.modules["standby"] = False, module_status("SECOND")
+    assert await pair.run_both(10, nodes=["standby"]) == []
+
+
+async def test_a_lone_primary_makes_a_backup_at_once_when_it_is_asked(pair):
+    pair.is_cut = True
+    pair.nodes["primary"].ask()
+    assert await pair.run_both(10, nodes=["primary"]) == [("primary", 0)]
+    assert pair.nodes["primary"].data["answers"] == 1
+
+
+@pytest.mark.parametrize(("failing", "later"), [(["standby"], []), (NODES, [("standby", 22)])])
+async def test_a_primary_tries_once_when_its_standby_fails_again_and_again(pair, failing, later):
+    tries = await pair.run_both(30, failing)
+    assert tries == [("standby", 0), ("standby", 1), ("standby", 5), ("primary", 6), *later]
+
+
+async def test_a_standby_that_returns_begins_no_backup_beside_the_primarys(pair):
+    pair.modules["primary"] = module_status("PRIM", is_cloning=True)
+    assert await pair.run_both(10, nodes=["standby"]) == []
