@@ -287,7 +287,8 @@ def _findings() -> Iterator[str]:
         problems = [kind for kind in kinds if kind.severity is not Severity.REFUSAL]
         for kind in problems:
             if kind.runbook:
-                by_runbook.setdefault(_runbook(kind.runbook), {}).setdefault(kind.severity, {})[code] = None
+                severity = Severity.ERROR if kind.severity is Severity.DATA_RISK else kind.severity
+                by_runbook.setdefault(_runbook(kind.runbook), {}).setdefault(severity, {})[code] = None
         if problems and not any(kind.runbook for kind in problems):
             kind = problems[0]
             message = outline(f"{kind.about}: {kind.text}" if kind.about else kind.text)

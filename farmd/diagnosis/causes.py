@@ -162,6 +162,8 @@ class CauseFinder:
         def may_stop(fault: Fault) -> bool:
             """Return whether `fault` concerns the service or its nodes in a way that could stop the service."""
             first = fault.first
+            if first.problem.get("is_data_risk") or first.code in links.DATA_WARNINGS:
+                return False
             if first.code in links.UNDER_WAY:  # Only by what it does to a node.
                 return any(may_stop(Fault(part, fault.impact, part.subject)) for part in fault.consequences)
             if first.reach and not first.subject.services:

@@ -43,6 +43,18 @@ class ClusterDiagnosis:
         return not self.reasons
 
     @property
+    def is_settled(self) -> bool:
+        """Whether nothing is left to wait for: the cluster is healthy, apart from data risks."""
+        return all(reason.get("is_data_risk") for reason in self.reasons)
+
+    @property
+    def notes(self) -> list[ProblemData]:
+        """The advice of all nodes that is no problem, such as on data without a backup."""
+        from farmd.diagnosis.notes import merged_notes  # Only those who show the notes need their sentences.
+
+        return merged_notes(self.statuses)
+
+    @property
     def text(self) -> str:
         """The texts of all reasons why the cluster is not healthy, joined by semicolons."""
         return "; ".join(reason["text"] for reason in self.reasons)

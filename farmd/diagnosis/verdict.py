@@ -3,6 +3,7 @@
 
 A service is at risk whenever its next failure may not be survived. If only a warning stands behind that, such as a
 drain or two nodes without a tiebreaker, the cluster is still healthy: planned work and upgrades wait for health.
+A data risk, such as a file outside the mirror, makes it unhealthy, but hides no graver reason and hinders no takeover.
 """
 
 from __future__ import annotations
@@ -78,14 +79,17 @@ class HealthJudge:
             ]
 
         self._cluster = cluster
-        self._errors = without_repeats(
+        errors = without_repeats(
             problem for problem in problems if problem.is_error or problem.problem.get("is_departure")
         )
+        self._errors = [error for error in errors if not error.problem.get("is_data_risk")]
+        self._data_risks = [error for error in errors if error.problem.get("is_data_risk")]
         self._not_serving = without_repeats(not_serving)
         # A takeover may need the vote of a new voter.
         lacking_votes = (problem for problem in problems if problem.is_a(NO_SPARE_VOTE, VOTER_IS_NEW))
         self._risks = [*single_replicas(cluster), *lacking_votes]
         self._warnings = [problem for kind in RISK_WARNINGS for problem in problems if problem.is_a(kind)]
+        self._warnings += _data_warnings(problems)
         self.needed_voters = needed_voters(cluster.view, cluster.statuses)
 
     def reasons(self) -> list[ObservedFinding]:
@@ -100,6 +104,7 @@ class HealthJudge:
         return [
             *whole,
             *(reason for reason in reasons if not (reason.is_a(*parts) and reason.subject.services in covered)),
+            *self._data_risks,
         ]
 
     def judge(self, service: Serving) -> tuple[ServiceState, ObservedFinding | None, Mapping[str, ServiceFate]]:
@@ -112,7 +117,7 @@ class HealthJudge:
         if_fails = fates(service, self._cluster.view, self.needed_voters, has_fault=has_fault)
         if not service.nodes:
             return ServiceState.DOWN, next(iter(faults), None), if_fails
-        faults += (warning for warning in self._warnings if self._affects(warning, service))
+        faults += (risk for risk in (*self._data_risks, *self._warnings) if self._affects(risk, service))
         for node, fate in if_fails.items():
             if self._cluster.is_complete and not fate.goes_on:
                 faults.append(ObservedFinding.of(NO_TAKEOVER(peer=node, group=service.name)))
@@ -125,6 +130,15 @@ class HealthJudge:
         if "node" in fault.problem:  # A node that is away matters only if no other is spare.
             return bool(self.needed_voters) or len(service.nodes) + len(service.standbys) < 2
         return not (fault.is_a(SYNC_LOCAL_CHANGE) and service.name in self._cluster.view.get("pairs", ()))
+
+
+def _data_warnings(problems: Sequence[ObservedFinding]) -> list[ObservedFinding]:
+    """Return those `problems` after which data may be lost, such as a backup or a timer that has failed."""
+    if not problems:
+        return []
+    from farmd.diagnosis.links import DATA_WARNINGS  # Loads much of the catalogue.
+
+    return [problem for problem in problems if problem.code in DATA_WARNINGS]
 
 
 def _may_hinder_takeover(fault: ObservedFinding) -> bool:

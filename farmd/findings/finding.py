@@ -33,6 +33,8 @@ class Severity(StrEnum):
 
     ERROR = "error"
     """Clients are not served, or the next failure would not be survived. The cluster is not healthy."""
+    DATA_RISK = "data-risk"
+    """The next failure would lose some data. It shows as an error, but refuses no move, and nothing waits for it."""
     WARNING = "warning"
     REFUSAL = "refusal"
     """A command was not carried out."""
@@ -118,6 +120,11 @@ def error(code: str, text: str, remedy: str, **more: Any) -> FindingKind:
     return FindingKind(code, Severity.ERROR, text, remedy, **more)
 
 
+def data_risk(code: str, text: str, remedy: str, **more: Any) -> FindingKind:
+    """Define a kind of finding that makes the cluster unhealthy, and holds no work up."""
+    return FindingKind(code, Severity.DATA_RISK, text, remedy, **more)
+
+
 def warning(code: str, text: str, remedy: str, **more: Any) -> FindingKind:
     """Define a kind of finding with which the cluster is still healthy."""
     return FindingKind(code, Severity.WARNING, text, remedy, **more)
@@ -194,6 +201,8 @@ class Finding:
             problem["node"] = self.node
         if kind.runbook:
             problem["runbook"] = kind.runbook
+        if kind.severity is Severity.DATA_RISK:
+            problem["is_data_risk"] = True
         if kind.explains_all:
             problem["explains_all"] = True
         if self.values.get("is_departure"):

@@ -154,6 +154,7 @@ class ProblemData(TypedDict):
     subject: NotRequired[SubjectData]
     runbook: NotRequired[str]  # The page of the manual that helps.
     module: NotRequired[str]  # The module that the problem is about; without one, the mirror or the group of rules.
+    is_data_risk: NotRequired[bool]  # An error for which no planned work waits: some data are on one node only.
     is_departure: NotRequired[bool]  # A node waits to leave, as it does when it shuts down.
     node: NotRequired[str]  # The member that the problem is about, if that is not the answering node.
     reported_by: NotRequired[list[str]]  # Only in a verdict: the nodes that have it in their status.
@@ -685,6 +686,10 @@ class FarmStatus(TypedDict):
     sync: NotRequired[list[SyncData]]
     """One entry if the cluster has shared paths."""
     uploads: NotRequired[list[UploadFolderData]]
+    notes: NotRequired[list[ProblemData]]
+    """Advice that is no problem: data without a backup, and that this node could tell nobody of a problem."""
+    comparisons: NotRequired[list[dict[str, Any]]]
+    """For each mirror here: `mirror`, `since_s` (the Unix time of the last comparison), and `is_due`."""
     verdict: NotRequired[list[dict[str, Any]]]
     """For other nodes: one entry, with the faults that people have been told of."""
 

@@ -128,7 +128,7 @@ def _why_unfit(cluster: Clients) -> str:
     """
     status = cluster.client().status().data
     others = cluster.client().other_statuses(status)
-    if (health := diagnose(status, others)).is_healthy:
+    if (health := diagnose(status, others)).is_settled:
         return ""
     for member in status["members"]:
         if member["state"] in SILENT or why_needed(status, others, member["name"], goes_down=False):

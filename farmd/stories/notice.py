@@ -55,16 +55,23 @@ def send(notify: Notify, farm: str, story: StoryData) -> Iterator[FarmError]:
             yield WEBHOOK_FAILED.error(host=parts.netloc.rpartition("@")[2], cause=_reason(error))
 
 
-def _send_mail(notify: Notify, farm: str, story: StoryData) -> list[str]:
-    """Mail `story` of the cluster `farm` by SMTP to the addresses in `notify`.
+def goes_to_root(notify: Notify | None) -> bool:
+    """Return whether messages are for root's mail: `notify` names no recipient, and does not turn that off."""
+    return notify is None or not (notify.mail or notify.webhooks or notify.is_off)
 
-    Return the addresses that the server has refused, each with its answer. Raises OSError if nothing was sent.
-    """
+
+def mail_for_root(farm: str, story: StoryData) -> bytes:
+    """Return `story` of the cluster `farm` as a mail for `sendmail`, which adds the sender and the domain."""
+    message = _mail(farm, hide_private(story))
+    message["To"] = "root"
+    return message.as_bytes()
+
+
+def _mail(farm: str, story: StoryData) -> EmailMessage:
+    """Return `story` of the cluster `farm` as a mail without sender and recipients."""
     message = EmailMessage()
     first = re.sub(r"\s+", " ", story["sentences"][0]).strip()
     message["Subject"] = f"[{farm}] {first}"[:200]
-    message["From"] = notify.sender or f"farmd@{socket.getfqdn()}"
-    message["To"] = ", ".join(notify.mail)
     message["Date"], message["Message-ID"] = formatdate(), make_msgid(domain="farmd.invalid")
     message["Auto-Submitted"] = "auto-generated"
     more = f"The cluster is {story['verdict']}.\n" if story.get("verdict") else ""
@@ -72,6 +79,17 @@ def _send_mail(notify: Notify, farm: str, story: StoryData) -> list[str]:
     more += f"The whole story: farmctl why {story['id']}\n" if story["id"] else ""  # A test has no story.
     more += "".join(f"What to do: farmctl help {code}\n" for code in story.get("codes", ()))
     message.set_content(f"{story['text']}\n\n{story['at']}\n{more}")
+    return message
+
+
+def _send_mail(notify: Notify, farm: str, story: StoryData) -> list[str]:
+    """Mail `story` of the cluster `farm` by SMTP to the addresses in `notify`.
+
+    Return the addresses that the server has refused, each with its answer. Raises OSError if nothing was sent.
+    """
+    message = _mail(farm, story)
+    message["From"] = notify.sender or f"farmd@{socket.getfqdn()}"
+    message["To"] = ", ".join(notify.mail)
     host, port = notify.smtp
     # Without a password, act as mail servers do among themselves: an unchecked certificate is better than no TLS.
     secure = tls.public() if notify.user else tls.unchecked()

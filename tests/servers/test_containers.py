@@ -64,7 +64,11 @@ def farmctl(lab, words):
 
 def container_problems(lab):
     problems = lab.api("node1").status().data["problems"]
-    return [(problem["severity"], problem["text"]) for problem in problems if problem["code"].startswith("container")]
+    return [
+        ("data-risk" if problem.get("is_data_risk") else problem["severity"], problem["text"])
+        for problem in problems
+        if problem["code"].startswith("container")
+    ]
 
 
 @pytest.fixture(scope="module")
@@ -131,7 +135,7 @@ def test_a_volume_that_was_moved_as_the_guide_says_follows_a_switchover(lab):
 
 @pytest.mark.parametrize(
     ("volumes", "severity", "place"),
-    [(["data:/data"], "error", "the volume shop_data"), ([], "warning", "/data/index.html in shop-web-1")],
+    [(["data:/data"], "error", "the volume shop_data"), ([], "data-risk", "/data/index.html in shop-web-1")],
 )
 def test_a_module_whose_container_keeps_data_elsewhere_has_a_finding_and_passes_no_drill(lab, volumes, severity, place):
     def is_reported():

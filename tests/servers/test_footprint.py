@@ -61,7 +61,7 @@ def redis(lab: Lab, command: str) -> str:
     return lab.exec("client1", f"{REDIS} {command}".split()).stdout.strip()
 
 
-def test_what_a_child_writes_elsewhere_is_a_warning_until_it_is_declared_local(lab: Lab) -> None:
+def test_what_a_child_writes_elsewhere_fails_the_check_until_it_is_declared_local(lab: Lab) -> None:
     wait_healthy(lab)
     must(lab, "node1", "install", "-d", "-o", "postgres", "/srv/export", "/srv/own")
     must(lab, "node1", "runuser", "-u", "postgres", "--", "sh", "-c", "date >/srv/own/not-the-service")
@@ -71,6 +71,7 @@ def test_what_a_child_writes_elsewhere_is_a_warning_until_it_is_declared_local(l
 
     assert problem["values"]["options"] == "--add-directory /srv/export"
     assert "/srv/export" in must(lab, "node2", "farmctl", "status", "--wait")
+    assert lab.server("node2").run(["farmctl", "status", "--check"]).returncode == 3
     for options in (["--yes"], ["--standby"]):
         drill = lab.server("node2").run(["farmctl", "module", "drill", "db", *options])
         assert (bool(drill.returncode), "/srv/export" in drill.stdout + drill.stderr) == (True, True), drill

@@ -91,7 +91,7 @@ def test_a_drill_uses_every_database_and_a_failed_one_refuses_a_switchover(lab):
     assert "databases: 3, tables: 2, rows: 1000" in must(lab, "node1", "farmctl", "module", "drill", "db", "--standby")
 
 
-def test_one_export_is_a_warning_that_stops_neither_a_drain_nor_a_switchover(lab):
+def test_one_export_is_a_data_risk_that_stops_neither_a_drain_nor_a_switchover(lab):
     def is_reported(node):
         sql(lab, "COPY (SELECT 1) TO '/srv/export/t.csv' CSV; SELECT pg_sleep(0.5)")
         return any(one["code"] == "writes-not-mirrored" for one in lab.api(node).status().data["problems"])

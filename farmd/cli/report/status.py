@@ -47,7 +47,8 @@ def status(
 
     The cluster is healthy when clients are served, and the next failure would be survived. So every node is up or
     drained, every mirror is in sync, and no node has a problem marked `!!`. A risk that you have chosen, such as a
-    database without a tiebreaker, shows its service as at-risk, but leaves the cluster healthy.
+    database without a tiebreaker, shows its service as at-risk, but leaves the cluster healthy. Data that only one
+    node has, such as a file outside a mirror, fail --check, but --wait does not wait for them.
 
     Beneath each cause stand its consequences and the remedy. `farmctl help CODE` explains the code in brackets.
 
@@ -57,8 +58,8 @@ def status(
     that state.
 
     All nodes are asked, so each shows the same verdict and problems. --json has only what this node says, but its keys
-    `healthy`, `unhealthy_because` and `verdicts` are those of the cluster. With a NAME it also has the keys `module`
-    and `mirror`, if this node has one of that name. `applications` has each one's release, workers and timers.
+    `healthy`, `unhealthy_because`, `verdicts` and `notes` are those of the cluster. With a NAME it also has the keys
+    `module` and `mirror`, if this node has one of that name. `applications` has each one's release, workers and timers.
     """
     if name and name.startswith("/"):
         name = name.rstrip("/")
@@ -84,7 +85,7 @@ def status(
         from farmd.cli.mirror.commands import require_ready
 
         require_ready([details["mirror"]])
-    if (wait or check) and not text.diagnosis.is_healthy:
+    if (check and not text.diagnosis.is_healthy) or (wait and not text.diagnosis.is_settled):
         cluster = text.answer.data["farm"]
         raise CLUSTER_UNHEALTHY.error(
             subject=f"cluster {cluster}" if cluster else text.answer.node,
@@ -125,7 +126,9 @@ def _print_status(session: Session, text: StatusText, *, stream: bool = False) -
         blocks += _mirror_texts(session, [details["mirror"]])
     if session.json:
         applications = {"applications": listed} if (listed := text.diagnosis.applications) else {}
-        answer = with_json_data(answer, **text.diagnosis.as_data(), **applications, **details)
+        answer = with_json_data(
+            answer, **text.diagnosis.as_data(), notes=text.diagnosis.notes, **applications, **details
+        )
     session.print_answer(answer, "\n\n".join(blocks), stream=stream)
     return details
 
@@ -153,7 +156,7 @@ def _print_what_runs(session: Session) -> None:
 
 
 def _wait_until_healthy(session: Session, wait_s: float) -> Steps[StatusText]:
-    """Poll until the cluster is healthy or `wait_s` is over, and return the last status.
+    """Poll until the cluster is healthy apart from data risks, or `wait_s` is over, and return the last status.
 
     Yields progress meanwhile. Raises the error of the last request if that failed.
     """
@@ -162,7 +165,7 @@ def _wait_until_healthy(session: Session, wait_s: float) -> Steps[StatusText]:
     for _ in Polls(wait_s, _POLL_S):
         try:
             last = _fetch_status(session)
-            text = last.diagnosis.summary
+            text = "" if last.diagnosis.is_settled else last.diagnosis.summary
         except (DaemonUnreachable, TimedOut) as error:
             last, text = error, f"farmd does not answer yet ({error.cause})"
         if not text:

@@ -147,7 +147,7 @@ class Drills(Controller):
         """
         for problem in (await self._nodes.call(standby, "GET", "/v1/status")).data["problems"]:
             is_error = problem.get("module") == module and problem["severity"] == "error"
-            if is_error and not STANDBY_TEST_FAILED.matches(problem):
+            if is_error and not (STANDBY_TEST_FAILED.matches(problem) or problem.get("is_data_risk")):
                 raise STANDBY_HAS_ERROR.error(standby=standby, cause=problem["text"], remedy=problem["next_step"])
 
     async def _run_failover_drill(self, module: str, first: str, second: str, by: Caller) -> None:

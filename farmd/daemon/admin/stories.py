@@ -17,7 +17,7 @@ from urllib.parse import quote
 from starlette.requests import Request
 
 from farmd.base.clock import utc_text
-from farmd.base.errors import FarmError
+from farmd.base.errors import FarmError, reason
 from farmd.base.files.durable import replace_file
 from farmd.client import Answer
 from farmd.compat.stories import completed_story
@@ -33,8 +33,10 @@ from farmd.findings.catalogue.admin import (
     NOTIFICATION_FAILED,
     NOTIFICATION_TEST_FAILED,
     NOTIFY_NOT_CONFIGURED,
+    ROOT_MAIL_NOT_SENT,
 )
 from farmd.findings.catalogue.other_systems import RECIPIENTS_REFUSED
+from farmd.host import root_mail
 from farmd.host.processes import up_since_ms
 from farmd.model.answers import EventData, FarmStatus, Operation, TestimonyData
 from farmd.model.plans import ChangePlan, PlanStep
@@ -43,7 +45,7 @@ from farmd.model.storydata import WHOLE_CLUSTER, BudgetPart, StoryData, StoryLis
 from farmd.stories.book import BEFORE_MS, LEAVES, LONGEST_MS, QUIET_MS, Draft, StoryBook, has_gone_again
 from farmd.stories.changes import VerdictChange, open_faults
 from farmd.stories.moments import FarmNames, Moment, moments_of, utc_ms, utc_of_ms
-from farmd.stories.notice import send
+from farmd.stories.notice import goes_to_root, mail_for_root, send
 from farmd.stories.sentence import after_start, codes_of, compose, news
 from farmd.stories.timeline import silence, timeline
 
@@ -266,6 +268,11 @@ class Stories(Controller):
         moments.sort(key=lambda moment: moment.at_ms)
         return moments, {me, *answers}
 
+    async def diagnose(self) -> ClusterDiagnosis:
+        """Ask all nodes, and return the cluster's diagnosis. Raises FarmError if this node gives no status."""
+        own = await self._nodes.call(self._config.me.name, "GET", "/v1/status", within_s=_ANSWER_S)
+        return await diagnose_cluster(self._nodes, cast(FarmStatus, own.data))
+
     async def _current_diagnosis(self, *, ask: bool = True) -> ClusterDiagnosis | None:
         """Return the cluster's diagnosis, or None if this node's own status cannot be fetched.
 
@@ -354,17 +361,23 @@ class Stories(Controller):
     async def _send(self, story: StoryData) -> bool:
         """Send `story` by mail and to the webhooks. Return False only if every delivery failed.
 
-        Without configured notifications, do nothing and return True. Failures are logged as an event and shown in the
-        status.
+        Without a recipient it goes to root. If nobody can be told, do nothing and return True. Failures are logged as
+        an event and shown in the status.
         """
-        notify = self._config.notify
-        if notify is None:
+        notify, farm = self._config.notify, self._config.farm
+        if self._tells_root():
+            ways, failed = 1, await asyncio.to_thread(_send_to_root, farm, story)
+        elif notify is not None and (ways := bool(notify.mail) + len(notify.webhooks)):
+            failed = await asyncio.to_thread(lambda: list(send(notify, farm, story)))
+        else:
             return True
-        failed = await asyncio.to_thread(lambda: list(send(notify, self._config.farm, story)))
         self._unsent = "; ".join(f"{error.subject}: {error.cause}" for error in failed)
         if failed:
             self._daemon.emit("story.unsent", self._unsent, {"story": story["id"]})
-        return sum(not RECIPIENTS_REFUSED.matches(error) for error in failed) < bool(notify.mail) + len(notify.webhooks)
+        return sum(not RECIPIENTS_REFUSED.matches(error) for error in failed) < ways
+
+    def _tells_root(self) -> bool:
+        return goes_to_root(self._config.notify) and root_mail.is_possible(self._daemon.launcher)
 
     async def _ask_others(self, path: str) -> dict[str, Mapping[str, Any]]:
         """Send a GET request for `path` to the other nodes, and return the data of those that answer, by name."""
@@ -449,10 +462,11 @@ class Stories(Controller):
 
     async def _test(self, body: NoBody) -> Prepared:
         """Send a test notification by mail and to the webhooks."""
-        if self._config.notify is None:
+        me, notify = self._config.me.name, self._config.notify
+        if not (self._tells_root() or (notify and (notify.mail or notify.webhooks))):
             raise NOTIFY_NOT_CONFIGURED.error()
-        me = self._config.me.name
-        step = PlanStep("notify", f"{me} sends a test message to each recipient of [notify] in farm.toml", me)
+        recipients = "root" if self._tells_root() else "each recipient of [notify] in farm.toml"
+        step = PlanStep("notify", f"{me} sends a test message to {recipients}", me)
         return Prepared(ChangePlan("Test the notifications", (step,)), self._send_test)
 
     async def tell(self, text: str) -> None:
@@ -472,6 +486,15 @@ class Stories(Controller):
         since, until = (utc_text(utc_of_ms(at_ms)) for at_ms in (since_ms, until_ms))
         # Stories take each node that has events of a module for a node that ran it.
         return [event for event in self._daemon.events.during(since, until) if event["type"] != ModuleEventType.STANDBY]
+
+
+def _send_to_root(farm: str, story: StoryData) -> list[FarmError]:
+    """Mail `story` of the cluster `farm` to root, and return the error if that has failed. Blocks."""
+    try:
+        root_mail.send(mail_for_root(farm, story))
+    except OSError as error:
+        return [ROOT_MAIL_NOT_SENT.error(cause=reason(error))]
+    return []
 
 
 async def diagnose_cluster(nodes: ClusterNodes, own: FarmStatus) -> ClusterDiagnosis:

@@ -45,7 +45,8 @@ def _spreading_rules(config: FarmConfig) -> Iterator[tuple[Rule, Finding]]:
             database = "" if rule.name in config.declared_rules else DATABASE_PORTS.get(rule.port, "")
             declaration = "`replicated = true` or `disposable = true` into the rule"
         if database:
-            yield rule, DATABASE_ON_ALL_NODES(rule=rule.place, database=database, declaration=declaration)
+            group = config.groups[rule.group].name
+            yield rule, DATABASE_ON_ALL_NODES(rule=rule.place, database=database, declaration=declaration, group=group)
 
 
 def _has_several_servers(config: FarmConfig, rule: Rule) -> bool:

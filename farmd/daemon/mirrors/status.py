@@ -14,6 +14,7 @@ from typing import Any
 from farmd.base.errors import FarmError
 from farmd.config.farm.values import Member
 from farmd.config.mirror.reader import MirrorConfig, load, load_or_recall, parse_host_port
+from farmd.findings.catalogue.agent import DISK_FAILED, REPLICA_UNWRITABLE, REPLICAS_DIFFER
 from farmd.findings.catalogue.host import START_FAILED
 from farmd.findings.catalogue.mirrors import (
     LINK_LEAVES_MIRROR,
@@ -155,9 +156,20 @@ def _agents_finding(status: AgentStatus) -> Finding:
     halted = status["why"] if status.get("resync_halted") else ""
     kind = MIRROR_TROUBLE_ONE_REPLICA if is_primary and not (status["in_sync"] or halted) else MIRROR_TROUBLE
     is_down = status.get("disk_hangs") or (status.get("has_failover_trouble") and not status["serving"])
-    if is_down or _is_secondary_full(status):
+    if is_down or _is_secondary_full(status) or _is_damaged(status):
         kind = kind.variant(severity=Severity.ERROR)
     return kind(mirror=mirror, trouble=cause, halted=halted)
+
+
+def _is_damaged(status: AgentStatus) -> bool:
+    """Return whether the replicas in `status` count as in sync, although one of them has lost data or takes none."""
+    for finding in status.get("findings", ()) if status["in_sync"] else ():
+        if finding["code"] in (DISK_FAILED.code, REPLICA_UNWRITABLE.code):
+            return True
+        # An agent of release 7227c079 lacks the value.
+        if finding["code"] == REPLICAS_DIFFER.code and finding.get("values", {}).get("is_damage", True):
+            return True
+    return False
 
 
 def _is_secondary_full(status: AgentStatus) -> bool:

@@ -6,7 +6,7 @@ from farmd.findings.finding import refusal, warning
 
 NOTIFICATION_FAILED = warning(
     "notification-failed",
-    "a message of [notify] was not sent: {cause}",
+    "a message about the cluster was not sent: {cause}",
     "Fix that, then run `farmctl debug notify`",
     events=("story.unsent",),
     runbook="monitoring",
@@ -126,15 +126,22 @@ NO_SUCH_STORY = refusal(
 NOTIFY_NOT_CONFIGURED = refusal(
     "notify-not-configured",
     "messages about failovers",
-    "farm.toml does not say where they go",
+    "farm.toml names no recipient, and root gets no mail on this node",
     'Write a table [notify] with mail = ["you@example.com"] into farm.toml, then run `farmctl apply`',
+    runbook="monitoring",
+)
+ROOT_MAIL_NOT_SENT = refusal(
+    "root-mail-not-sent",
+    "sendmail",
+    "{cause}",
+    "Repair this node's mail server, or name a recipient under [notify] in farm.toml",
     runbook="monitoring",
 )
 NOTIFICATION_TEST_FAILED = refusal(
     "notification-test-failed",
     "the test message",
     "{cause}",
-    "Look at the table [notify] in farm.toml",
+    "Look at the table [notify] in farm.toml, or without one at this node's mail server",
     runbook="monitoring",
 )
 UPGRADE_RUNNING = refusal(

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Problems and refusals about databases whose commits a failover would lose, or that each node would have apart."""
 
-from farmd.findings.finding import error, refusal, warning
+from farmd.findings.finding import data_risk, error, refusal, warning
 
 _GUIDE = "replication"
 _OR_CACHE = "If it is only a cache, name its port in `disposable` with `farmctl module edit {module}`"
@@ -36,7 +36,7 @@ NOT_MADE_DURABLE = refusal(
     runbook="redis",
 )
 
-DATABASE_ON_ALL_NODES = warning(
+DATABASE_ON_ALL_NODES = data_risk(
     "database-on-all-nodes",
     "rule {rule} spreads the clients of {database} over all nodes, so each would write to a database of its own",
     "Run it on one node at a time: `farmctl module add TEMPLATE --with NODE`. If all nodes serve the same data, or it "
@@ -59,7 +59,7 @@ INIT_SPREADS_DATABASE = DATABASE_SPREAD.variant(
     remedy="Leave that port out: `farmctl module add TEMPLATE --with NODE` opens it later. If all nodes serve the same "
     "data, or it is only a cache, `farmctl module add farm` does with --replicated {port} or --disposable {port}"
 )
-STACK_DATA_ON_EACH_NODE = warning(
+STACK_DATA_ON_EACH_NODE = data_risk(
     "stack-data-on-each-node",
     "each node of module {module} keeps {places} for itself, so what is written there reaches no other, and no backup",
     "Move a database to a module with --with NODE. Else name them in `uploads`, or for a cache in `disposable`, "

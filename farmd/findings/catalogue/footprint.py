@@ -5,11 +5,11 @@ from farmd.findings.catalogue.databases import DATA_ONLY_IN_MEMORY
 from farmd.findings.catalogue.libvirt_guests import GUEST_UNPROTECTED, STANDBY_CANNOT_RUN_GUEST
 from farmd.findings.catalogue.modules import DATA_NOT_MIRRORED
 from farmd.findings.catalogue.stacks import IMAGE_MISSING
-from farmd.findings.finding import Severity, error, refusal, warning
+from farmd.findings.finding import Severity, data_risk, error, refusal, warning
 
 _LOCAL = "with `farmctl module edit {module}`"
 
-WRITES_NOT_MIRRORED = warning(
+WRITES_NOT_MIRRORED = data_risk(
     "writes-not-mirrored",
     "module {module} has written {files:,}, and {standby} gets no copy",
     "{options:?If it needs that after a failover, run `farmctl module change {module} {options}` on the primary. }"
@@ -34,7 +34,7 @@ CONTAINER_DATA_NOT_MIRRORED = error(
     logged_as="module.unfit",
 )
 CONTAINER_WRITES_NOT_MIRRORED = CONTAINER_DATA_NOT_MIRRORED.variant(
-    severity=Severity.WARNING,
+    severity=Severity.DATA_RISK,
     text="module {module} has written {places}, which has no volume, and {standby} gets no copy",
     remedy="If it needs that after a failover, mount a folder below {directory} there. If {standby} can do without, "
     "add {local:,} to `local` " + _LOCAL,
@@ -43,7 +43,7 @@ CONTAINER_WRITES_NOT_MIRRORED = CONTAINER_DATA_NOT_MIRRORED.variant(
 STACK_DATA_NOT_MIRRORED = CONTAINER_DATA_NOT_MIRRORED.variant(
     remedy="To keep them, {step}. If they may be lost, add {name} to `disposable` with `farmctl module edit {module}`"
 )
-STACK_WRITES_NOT_MIRRORED = STACK_DATA_NOT_MIRRORED.variant(severity=Severity.WARNING, varying=("places",))
+STACK_WRITES_NOT_MIRRORED = STACK_DATA_NOT_MIRRORED.variant(severity=Severity.DATA_RISK, varying=("places",))
 CONTAINERS_NOT_EXAMINED = warning(
     "containers-not-examined",
     "farmd cannot tell whether the containers of module {module} keep all their data in the mirror: {cause}",
@@ -127,7 +127,7 @@ STANDBY_VERSION_DIFFERS = warning(
 LOSES_DATA = (DATA_NOT_MIRRORED, LINKED_WRITES_NOT_MIRRORED, CONTAINER_DATA_NOT_MIRRORED, FOREIGN_LISTENER)
 """With one of these errors, a module that moves leaves data behind."""
 WRITES_OUTSIDE = (WRITES_NOT_MIRRORED, CONTAINER_DATA_NOT_MIRRORED)
-"""With one of these no drill passes, even if it is only a warning: the application may start well without its data."""
+"""With one of these no drill passes, even if it refuses no move: the application may start without its data."""
 STOPS_DRAIN = (
     *LOSES_DATA,
     DATA_ONLY_IN_MEMORY,

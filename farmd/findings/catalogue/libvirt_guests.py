@@ -2,7 +2,7 @@
 """Problems and refusals about a libvirt guest that a module runs."""
 
 from farmd.base.errors import BadRequest, FarmError, NotFound
-from farmd.findings.finding import error, refusal, warning
+from farmd.findings.finding import data_risk, error, refusal, warning
 
 _GUIDE = "virtual-machine"
 
@@ -27,7 +27,7 @@ GUEST_NOT_UNDERSTOOD = warning(
     "{step}. Until then, test it with `farmctl module drill {module}`",
     runbook=_GUIDE,
 )
-GUEST_WRITES_OUTSIDE = warning(
+GUEST_WRITES_OUTSIDE = data_risk(
     "guest-writes-outside",
     "the guest of {module} writes {path} ({what}), and its standby gets no copy",
     "Give it a path in the guest's folder. If the standby can do without, add it to `local` with "

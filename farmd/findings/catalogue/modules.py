@@ -185,7 +185,11 @@ DATA_NOT_MIRRORED = error(
     "On the primary run `farmctl module change {module} {options}`",
     runbook="switchover-refused",
 )
-LINK_NOT_MIRRORED = DATA_NOT_MIRRORED.variant(severity=Severity.WARNING)
+LINK_NOT_MIRRORED = DATA_NOT_MIRRORED.variant(
+    severity=Severity.DATA_RISK,
+    remedy=DATA_NOT_MIRRORED.remedy + ". If {standby} can do without, add the folder to `local` with "
+    "`farmctl module edit {module}`",
+)
 LINKED_DATA_MISSING = error(
     "linked-data-missing",
     "has a link to {folders:,}, which is not mirrored, and is missing or empty on this node",

@@ -2,7 +2,7 @@
 """Findings about upload folders."""
 
 from farmd.base.errors import BadRequest, NotFound
-from farmd.findings.finding import error, refusal, warning
+from farmd.findings.finding import data_risk, error, refusal, warning
 
 _PAGE = "upload-folders"
 _NO_CLIENTS = "so it gets no clients that another node can serve"
@@ -66,7 +66,7 @@ UPLOADS_DISK_FULL = error(
     runbook=_PAGE,
     logged_as="uploads.disk_full",
 )
-UPLOAD_FILES_FAIL = warning(
+UPLOAD_FILES_FAIL = data_risk(
     "uploads-files-fail",
     "{me} cannot exchange some files in {path}: {cause}",
     "If permission is denied, run `chown -R {user} {path}`. If a name is too long, or a file on one node and a "
@@ -74,7 +74,7 @@ UPLOAD_FILES_FAIL = warning(
     runbook=_PAGE,
     after_s=20,
 )
-UPLOAD_NAMES_UNSENT = warning(
+UPLOAD_NAMES_UNSENT = data_risk(
     "uploads-name-unsent",
     "only {me} has {count} of the uploads in {path}, because Syncthing sends no such name: {cause}",
     "Rename them on {me}, also where the application records them, or delete them. Have the application choose the "
@@ -84,7 +84,7 @@ UPLOAD_NAMES_UNSENT = warning(
     after_s=10,
     varying=("cause", "count"),
 )
-UPLOADS_ELSEWHERE = warning(
+UPLOADS_ELSEWHERE = data_risk(
     "uploads-elsewhere",
     "{me} lacks uploads in {path} that no living node has: {cause}",
     "They come when their node is back. If that is lost, `farmctl node remove NODE` gives them up",

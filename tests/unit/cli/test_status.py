@@ -20,6 +20,7 @@ from farmd.cli.report.status_text import STATE_COLOURS, StatusText
 from farmd.cli.report.why import why
 from farmd.client import Answer, Client
 from farmd.diagnosis import diagnose
+from farmd.findings.catalogue.footprint import WRITES_NOT_MIRRORED
 from farmd.findings.catalogue.health import CLUSTER_UNHEALTHY, SELF_WITHOUT_LEASE
 from farmd.findings.catalogue.tools import NO_NODES_TO_ASK
 from farmd.model.answers import FarmStatus, GroupShare, MirrorData, ModuleData
@@ -328,7 +329,16 @@ def test_json_is_the_daemons_envelope_with_the_verdict(farm: Served) -> None:
     answer = json.loads(result.stdout)
     assert answer["kind"] == "FarmStatus"
     assert [(one["name"], one["state"]) for one in answer["data"].pop("verdicts")] == [("default", "served")]
-    assert answer["data"] == farm_status() | {"healthy": True, "unhealthy_because": []}
+    assert answer["data"] == farm_status() | {"healthy": True, "unhealthy_because": [], "notes": []}
+
+
+def test_a_data_risk_fails_the_check_and_is_not_waited_for(farm: Served) -> None:
+    farm.backend.current["problems"].append(WRITES_NOT_MIRRORED(module="default").as_problem())
+
+    waited, checked = (farmctl("--socket", str(farm.path), "status", option) for option in ("--wait", "--check"))
+
+    assert (waited.returncode, checked.returncode) == (0, 3)
+    assert "[writes-not-mirrored]" in waited.stdout
 
 
 def test_check_exits_3_and_still_shows(farm: Served) -> None:

@@ -105,4 +105,4 @@ def test_a_stored_rule_stays_through_changes_and_a_rollback_and_the_status_names
     assert order(cluster, module="web", module_toml=module(8080)) == 2
     order(cluster, farm_toml=without)
     assert warnings(tmp_path) == []
-    assert (order(cluster, revision=2), warnings(tmp_path)) == (4, ["warning"])
+    assert (order(cluster, revision=2), warnings(tmp_path)) == (4, ["error"])
