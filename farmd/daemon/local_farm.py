@@ -14,8 +14,10 @@ from farmd.cluster.engine.calls import TakePauses
 from farmd.cluster.engine.config_store import KeyedConfig
 from farmd.cluster.engine.settings.engine_config import TRAFFIC_WANTED, UNWRITTEN, VOTE_WANTED
 from farmd.config.farm.values import Delivery, FarmConfig, Profile
+from farmd.daemon.admin.comparisons import RegularComparisons
 from farmd.daemon.admin.drills import Drills, TimedSwaps
 from farmd.daemon.admin.history import ConnectionHistory
+from farmd.daemon.admin.notes import StatusNotes
 from farmd.daemon.admin.renewal import MirrorRenewal
 from farmd.daemon.admin.stories import Stories
 from farmd.daemon.admin.verdict import VerdictKeeper
@@ -219,6 +221,8 @@ class LocalFarm:
         daemon.add(TimedSwaps(config, self._modules, nodes))
         if (mirrors := self._modules.mirrors) is not None:
             daemon.add(MirrorRenewal(config.me.name, mirrors, self._modules, nodes, emit))
+            daemon.add(RegularComparisons(config.compare_every_s, config.state_dir, mirrors, stories.diagnose))
+        daemon.add(StatusNotes(config, daemon.launcher))
         self.report = engine.report
         self.absences = AbsenceWatch(config, engine.report)
         daemon.add(self.absences)

@@ -68,6 +68,7 @@ class StatusText:
             blocks.append(
                 "\n".join([*self._reach_lines(), *self._share_notes(), *self._drill_lines(), *self._last_story_line()])
             )
+            blocks.append("\n".join(self._note_lines()))
         return "\n\n".join(filter(None, blocks))
 
     @property
@@ -136,6 +137,11 @@ class StatusText:
                 yield f"   -> {remedy}"
         if code := next((cause["code"] for cause, _ in causes if cause.get("runbook")), ""):
             yield f"   More: farmctl help {code}"
+
+    def _note_lines(self) -> Iterator[str]:
+        """Yield two lines for each note, unless the user has asked about one name."""
+        for note in self.diagnosis.notes if self.name is None else ():
+            yield f"Note: {printable(_with_code(note))}\n   -> {printable(note['next_step'])}"
 
     def _services_table(self) -> str:
         """Return the table of services with their verdicts, and with traffic columns if any service has traffic."""

@@ -57,7 +57,7 @@ def why(
 
 @verb(any_node=True)
 def notify(session: Session) -> None:
-    """Send a test message to the recipients of [notify] in farm.toml."""
+    """Send a test message to the recipients of [notify] in farm.toml, or else to root."""
     session.print_answer(session.client().test_story())
 
 

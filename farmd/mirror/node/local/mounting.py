@@ -106,6 +106,8 @@ class Mounting:
                 self._fs.freeze()
             case calls.ThawChanges():
                 self._fs.thaw()
+            case calls.PauseChanges():
+                self._fs.pause(command.ms)
             case calls.BeginCheckpoint():
                 threading.Thread(target=self._run_checkpoint, args=(self._log_manager,), daemon=True).start()
             case calls.ForgetSynced():
