@@ -23,6 +23,7 @@ from farmd.host.net.netlink import talk
 from farmd.host.routing_daemons import RoutingDaemonClient
 from farmd.host.vips import announcing
 from farmd.model.answers import BgpData
+from farmd.model.cluster.nodes import NodeId
 from farmd.model.network.rules import Address
 from farmd.model.runtime.events import EventType
 
@@ -38,11 +39,20 @@ class BgpAnnouncer(Controller):
     wakes_on = (EventType.VIEW_STARTED, EventType.LEASE_LOST, EventType.LEASE_REGAINED)
 
     def __init__(
-        self, config: FarmConfig, engine: EngineSupervisor, served: Callable[[], Collection[Listener]], emit: EmitEvent
+        self,
+        config: FarmConfig,
+        engine: EngineSupervisor,
+        served: Callable[[], Collection[Listener]],
+        emit: EmitEvent,
+        lossy_nodes: Callable[[], frozenset[NodeId]] = frozenset,
     ) -> None:
-        """Set up the announcements. `served` returns the ports that are served on this node, and may block."""
+        """Set up the announcements. `served` returns the ports that are served on this node, and may block.
+
+        `lossy_nodes` returns the nodes that alone lose large frames.
+        """
         super().__init__(emit)
         self._config, self._engine, self._served = config, engine, served
+        self._lossy_nodes = lossy_nodes
         self._stranded_s: dict[Address, float] = {}
         """The VIPs that a drain has withdrawn, and when."""
 
@@ -58,7 +68,7 @@ class BgpAnnouncer(Controller):
         if report.has_lease and report.view is not None and config.me.id in report.view.members:
             if not self._engine.goes_by_our_config(report):
                 return StepResult()  # farmd is about to start again.
-            needs = to_announce(config, report.view, served)
+            needs = to_announce(config, report.view, served, self._lossy_nodes())
         try:
             before = await asyncio.to_thread(self._announce, needs)
         except (KernelError, OSError) as error:

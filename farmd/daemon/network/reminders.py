@@ -2,7 +2,7 @@
 """Announces VIPs that are at this node's own MAC address again and again, for neighbours that have missed a move.
 
 These are its floating VIPs. In delivery `directed` a neighbour may know any living node. So one node announces the
-shared VIPs, and only while another node is missing.
+shared VIPs, and only while another node is missing, or loses the large frames that it should forward.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.host.frames import neighbour
 from farmd.host.net.networks import links_of, own_networks
+from farmd.model.cluster.nodes import NodeId
 from farmd.model.cluster.routes import next_after
 from farmd.model.network.interfaces import InterfaceFacts
 from farmd.model.network.rules import Address
@@ -38,12 +39,17 @@ class VipReminders(Controller):
     tolerates = (FarmError, OSError)
 
     def __init__(
-        self, config: FarmConfig, engine: EngineSupervisor, links: Callable[[], Sequence[InterfaceFacts]]
+        self,
+        config: FarmConfig,
+        engine: EngineSupervisor,
+        links: Callable[[], Sequence[InterfaceFacts]],
+        lossy_nodes: Callable[[], frozenset[NodeId]] = frozenset,
     ) -> None:
         super().__init__()
         self._config = config
         self._engine = engine
         self._links = links
+        self._lossy_nodes = lossy_nodes
         self._shared = config.shared_vips if config.delivery is Delivery.DIRECTED else ()
         vips = (*config.floating_vips, *self._shared)
         seconds = range(max(_ROUND_S, -(-len(vips) // _MOST_EACH_SECOND)))
@@ -73,12 +79,12 @@ class VipReminders(Controller):
         """Return the VIPs that this node must announce, according to `report`.
 
         These are the VIPs of the modules that it owns. In delivery `directed`, the shared VIPs are added while this
-        node stands in for a missing node.
+        node stands in for a missing or lossy node.
         """
         if report.view is None or not self._engine.goes_by_our_config(report):
             return set()
         vips = {vip for module in owned_modules(self._config, report) for vip in module.vips}.difference(self._shared)
-        members = report.view.members
+        members = report.view.members - self._lossy_nodes() or report.view.members
         missing = frozenset(node.id for node in self._config.nodes) - members
         if report.has_lease and next_after(missing, members, report.view.drained) == self._config.me.id:
             vips.update(self._shared)

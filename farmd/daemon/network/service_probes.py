@@ -120,6 +120,10 @@ class ServiceProbes(Controller):
             return not self._rules.keys().isdisjoint(self._verdicts.outcomes)
         return any(self._rules.keys() & (peer.passed | peer.suspect) for peer in self._peers.heard if peer.node == node)
 
+    def lossy_nodes(self) -> frozenset[NodeId]:
+        """Return the nodes through which clients must not be led, because they alone lose large frames."""
+        return self._size_probes.lossy_nodes()
+
     async def run(self) -> None:
         """Run the probes of services, links and sizes until cancelled."""
         try:

@@ -23,6 +23,7 @@ from farmd.daemon.runtime.state_file import StateFile
 from farmd.findings.catalogue.probes import LARGE_FRAMES_LOST, LARGE_FRAMES_LOST_BETWEEN
 from farmd.findings.finding import Finding
 from farmd.host.net.networks import Networks, links_of, path_mtu
+from farmd.model.cluster.nodes import NodeId
 
 _CONDITION = "large frames"
 _TRIES = 4
@@ -72,6 +73,15 @@ class SizeProbes(Controller):
     def states(self) -> dict[str, LargeFrames]:
         """What this node tells its peers, by interface."""
         return {name: record.state(time.monotonic()) for name, record in self._records.items()}
+
+    def lossy_nodes(self) -> frozenset[NodeId]:
+        """Return the nodes that alone lose large frames on an interface for clients. This node may be one."""
+        names = [link.name for link in self._clients_networks]
+        peers = (peer for name in names for peer in self._peers_on(name))
+        nodes = {peer.node for peer in peers if peer.large_frames is LargeFrames.LOST_ALONE}
+        if set(names).intersection(self._at_fault):
+            nodes.add(self._config.me.id)
+        return frozenset(nodes)
 
     async def step(self) -> StepResult:
         """Send a round of echoes on each interface."""

@@ -16,13 +16,17 @@ from farmd.model.cluster.view import View
 from farmd.model.network.rules import Address
 
 
-def to_announce(config: FarmConfig, view: View, served: Collection[Listener]) -> dict[Address, list[str]]:
+def to_announce(
+    config: FarmConfig, view: View, served: Collection[Listener], lossy: Set[NodeId] = frozenset()
+) -> dict[Address, list[str]]:
     """Return the VIPs that this node announces while it has a lease, each with the groups it must serve for that.
 
-    `served` are the listeners on this node. Empty unless delivery is `directed` or `external`.
+    `served` are the listeners on this node, and `lossy` the nodes that alone lose large frames. Empty unless delivery
+    is `directed` or `external`.
     """
     if config.delivery is Delivery.DIRECTED:
-        return {vip: [] for vip in config.host_vips} if _forwards(config, view) else {}
+        makes_way = config.me.id in lossy and bool(view.members - view.drained - lossy)
+        return {vip: [] for vip in config.host_vips} if _forwards(config, view) and not makes_way else {}
     if config.delivery is not Delivery.EXTERNAL:
         return {}  # A change to one of the two is not in force yet.
     groups_by_vip = {vip: _groups_here(config, view, vip, served) for vip in config.host_vips}

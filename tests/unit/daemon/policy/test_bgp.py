@@ -85,3 +85,8 @@ def test_the_routing_daemon_must_export_what_is_announced_and_no_more(establishe
     found = list(routing_findings(DIRECTED, {VIP4}, state))
     assert [one.kind.code for one in found] == codes
     assert all(one.text and one.remedy for one in found)
+
+
+def test_a_node_that_loses_large_frames_forwards_nothing_if_another_can() -> None:
+    assert not to_announce(DIRECTED, VIEW, (), {ME})
+    assert set(to_announce(DIRECTED, farms.view(drained=frozenset({TWO, THREE})), (), {ME})) == {VIP4, VIP6}
