@@ -299,13 +299,13 @@ class LocalFarm:
         if self._filter is not None:
             daemon.add(OrphanedClients(config, self._hash_key, engine))
             if config.floating_vips or config.delivery is Delivery.DIRECTED:
-                daemon.add(VipReminders(config, engine, self._interfaces))
+                daemon.add(VipReminders(config, engine, self._interfaces, probes.lossy_nodes))
         daemon.add(OwnerRoutes(config, engine, daemon.emit))
         daemon.add(
             FirewallMonitor(config, engine, nodes, daemon.emit, host.served_by_nat, probes.is_probed, load.is_full)
         )
         if config.bgp:
-            daemon.add(BgpAnnouncer(config, engine, self._served_listeners, daemon.emit))
+            daemon.add(BgpAnnouncer(config, engine, self._served_listeners, daemon.emit, probes.lossy_nodes))
             daemon.add(BgpMonitor(config, daemon.emit))
         return host
 

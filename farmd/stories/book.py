@@ -19,6 +19,8 @@ LONGEST_MS = 600_000
 """After this time a story is over in any case. What comes later is another story."""
 BEFORE_MS = 30_000
 """How long before a story its cause may lie."""
+_SET_BACK_MS = 60_000
+"""A story that begins so far ahead was dated by a wrong clock, and would stay open until then."""
 _BLINK_MS = 1_000
 """A lease that is back within this time has no story."""
 _TOGETHER_MS = 3_000
@@ -201,6 +203,7 @@ class StoryBook:
         """
         for draft in list(self._open):
             open_ms = now_ms - draft.began_ms - draft.late_ms
+            draft.is_over |= draft.began_ms - now_ms > _SET_BACK_MS
             if draft.is_over or (now_ms - draft.last_ms >= QUIET_MS and not draft.awaits) or open_ms >= LONGEST_MS:
                 draft.is_over = True
                 self._open.remove(draft)

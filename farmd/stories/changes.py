@@ -144,7 +144,7 @@ class VerdictWatch:
         if not due and not over:
             return None
         faults = (told.faults | due) - over - {old for new, old in renamed if new in due}
-        ends = [end for end in told.ends if now_s - end[1] < _RELAPSES_S]
+        ends = [end for end in told.ends if abs(now_s - end[1]) < _RELAPSES_S]
         ends += [(code, now_s) for code in sorted({fault.code for fault in over})]
         record = ToldFaults(told.number + _has_quorum(diagnosis), now_s, frozenset(faults), tuple(ends))
         causes = []
@@ -162,7 +162,7 @@ class VerdictWatch:
             if fault in present:
                 # Limited, because the clock may have been set, or another node may have watched meanwhile.
                 seen.lasted_s += min(max(now_s - seen.last_s, 0), _GAP_S) if seen.is_present else 0
-            if fault in present or seen.is_present:
+            if fault in present or seen.is_present or seen.last_s > now_s:  # The clock may have been set back.
                 seen.last_s = now_s
             seen.is_present = fault in present
             if fault not in told.faults and now_s - seen.last_s > _GAP_S:
@@ -195,7 +195,7 @@ class VerdictWatch:
         """
         left_s = {}
         for fault in gone:
-            relapses = sum(code == fault.code and now_s - at_s < _RELAPSES_S for code, at_s in told.ends)
+            relapses = sum(code == fault.code and abs(now_s - at_s) < _RELAPSES_S for code, at_s in told.ends)
             left_s[fault] = self._seen[fault].last_s + min(_OVER_S * 4**relapses, _LONGEST_OVER_S) - now_s
         if any(0 < seconds < _OVER_S / 2 for seconds in left_s.values()):
             return set()

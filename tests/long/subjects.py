@@ -17,6 +17,7 @@ _PACKETS = (
 )
 _NETWORK = (
     "lab/bgp lab/cut_off lab/delivery lab/external lab/floating lab/guests lab/host lab/nat lab/neighbours "
+    "lab/large_frames servers/unseen_faults "
     "lab/probes lab/provider_ip lab/route* servers/bgp servers/firewall servers/network_managers "
     "servers/private_ports servers/rented servers/strict_switch lab/edge lab/full_link"
 )
@@ -45,7 +46,10 @@ _PACKAGE = (
     "servers/package servers/previous servers/repositories servers/second_python servers/updates"
 )
 _CONSOLE = "browser/* lab/nodes servers/console*"
-_DIAGNOSIS = "metrics/* released/* lab/doctor lab/stories servers/monitoring servers/recover servers/healing"
+_DIAGNOSIS = (
+    "servers/unseen_faults "
+    "metrics/* released/* lab/doctor lab/stories servers/monitoring servers/recover servers/healing"
+)
 
 SUBJECTS = {
     # What all others stand on.
