@@ -62,6 +62,7 @@ if TYPE_CHECKING:
     from farmd.model.libvirt_needs import GuestNeeds, GuestObstaclesData
     from farmd.model.mirror_change import MirrorChangeData, MirrorChangePlan
     from farmd.model.module_options import KeptServicesData, MirrorOptions, ModuleOrderedData, ReadyOptions
+    from farmd.model.new_standby import StandbyOrder
     from farmd.model.operations import OperationProgress
     from farmd.model.patching import PatchData, PatchJobData
     from farmd.model.plans import Consenter
@@ -75,6 +76,7 @@ if TYPE_CHECKING:
 DEFAULT_TIMEOUT_S = 5.0
 _SEND_S = 60.0
 """Extra time for `test_story`, because farmd waits for mail servers and webhooks."""
+_SPARE_S = 80.0
 _ENGINE_S = 30.0
 _UNIT_RESTART_S = 24 * 3600.0
 """Extra time for `restart_unit`, which only the unit's own limits bound."""
@@ -691,6 +693,10 @@ class Client:
         lists = {"add": wanted.add, "drop": wanted.drop, "exclude": wanted.exclude, "include": wanted.include}
         body = {key: "\n".join(words) for key, words in lists.items()} | {"image": wanted.image, "with": wanted.other}
         return self._call("POST", f"{module_path(name)}/change-plan", "MirrorChangePlan", body)
+
+    def check_new_standby(self, order: StandbyOrder) -> Answer[Operation]:
+        """Raise Refused unless a module's standby may move by itself now, as `order` says. Ask the module's primary."""
+        return self._call("POST", "/v1/new-standbys", "Operation", asdict(order), extra_s=_SPARE_S)
 
     def mirror_change(self, name: str) -> Answer[MirrorChangeData]:
         """Return the progress of bringing a module's mirror in line with its `module.toml`, which `change` begins."""

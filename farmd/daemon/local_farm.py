@@ -17,7 +17,9 @@ from farmd.config.farm.values import Delivery, FarmConfig, Profile
 from farmd.daemon.admin.comparisons import RegularComparisons
 from farmd.daemon.admin.drills import Drills, TimedSwaps
 from farmd.daemon.admin.history import ConnectionHistory
+from farmd.daemon.admin.new_standby import NewStandbys
 from farmd.daemon.admin.notes import StatusNotes
+from farmd.daemon.admin.operations import Operations
 from farmd.daemon.admin.renewal import MirrorRenewal
 from farmd.daemon.admin.stories import Stories
 from farmd.daemon.admin.verdict import VerdictKeeper
@@ -226,6 +228,10 @@ class LocalFarm:
         self.report = engine.report
         self.absences = AbsenceWatch(config, engine.report)
         daemon.add(self.absences)
+        for operations in [controller for controller in daemon.controllers if isinstance(controller, Operations)]:
+            daemon.add(
+                NewStandbys(config, self._modules, self.absences, engine.report, operations, nodes, emit, stories.tell)
+            )
         daemon.add(ConnectionHistory(config, engine.report))
         daemon.add(PauseHistory(config, lambda: engine.call(TakePauses())))
         self._votes: TiebreakerController | None = None

@@ -134,6 +134,7 @@ CHANGES = {
     "roll": _planned("roll", "module roll"),
     "restore": _planned("restore", "module restore"),
     "secret": _planned("secret", "module secret"),
+    "new-standby": _planned("new-standby"),  # farmd begins it by itself.
     # This machine
     "add-module": _in_farmctl("module add"),  # It reads the person's files. Those go to farmd as "configure".
     "change-module": _in_farmctl("module change"),

@@ -33,6 +33,7 @@ from farmd.config.module.extend import (
     with_uploads,
 )
 from farmd.config.module.folder import MODULES, check_name, load_any, load_modules
+from farmd.config.module.moved_standby import with_present_nodes
 from farmd.config.module.reach import with_allow_from
 from farmd.config.module.reader import MODULE_FILE
 from farmd.config.module.review import review
@@ -42,6 +43,7 @@ from farmd.config.module.values import ModuleConfig
 from farmd.config.toml_text import read_text, tables
 from farmd.findings.catalogue import cluster_folder
 from farmd.findings.catalogue.revisions import OTHER_EDITS
+from farmd.findings.catalogue.spares import FOLDER_NAMES_OTHER_NODES
 from farmd.findings.finding import Finding
 from farmd.model.answers import PlanData
 from farmd.model.module_options import ReadyOptions
@@ -145,8 +147,11 @@ def stage_folder(folder: Path, now: InForce, staging: Path, plan: PlanModule, *,
             shutil.rmtree(target, ignore_errors=True)
             with store.named_as(source, target):
                 stage(source, target, {}, warn)
+            _keep_present_nodes(target / MODULE_FILE, now.files, warn)
             continue
         template = _template_in(source)
+        if (pair := existing[name].pair if name in existing else None) and template.nodes:
+            _warn_of_other_nodes(name, template.nodes, pair.nodes, warn)
         options = template.options
         if (behind := template.to.partition(":")[0]) in sources and behind not in existing:
             unproven_proxies.append(options)
@@ -163,6 +168,24 @@ def stage_folder(folder: Path, now: InForce, staging: Path, plan: PlanModule, *,
             review(staging / MODULES / name, warn)
             store.check_beside_others(config, staging / MODULES / name)
     return StagedFolder(config, files, written, lacking, unproven_proxies, remarks)
+
+
+def _keep_present_nodes(staged: Path, files: ClusterFiles, warn: Callable[[Finding], None]) -> None:
+    """Give the `staged` module.toml of a mirror the nodes that it has in the `files` in force."""
+    name = staged.parent.name
+    if (stored := files.modules.get(f"{name}/{MODULE_FILE}")) is None or not staged.is_file():
+        return
+    text = read_text(staged)
+    if (kept := with_present_nodes(text, stored.data.decode(errors="replace"))) != text:
+        staged.write_text(kept)
+        _warn_of_other_nodes(name, tables(text)["nodes"], tables(kept)["nodes"], warn)
+
+
+def _warn_of_other_nodes(
+    module: str, named: Sequence[str], present: Sequence[str], warn: Callable[[Finding], None]
+) -> None:
+    if set(named) != set(present):
+        warn(FOLDER_NAMES_OTHER_NODES(module=module, named=named, present=present))
 
 
 def changed_modules(old: ClusterFiles, new: ClusterFiles) -> list[str]:
@@ -249,6 +272,6 @@ def _differing_key(template: TemplateFile, module: ModuleConfig) -> str:
     if template.vip not in module.vips:
         return "vip"
     pair = module.pair
-    if set(template.nodes) != set(pair.nodes if pair else ()):
+    if bool(template.nodes) != bool(pair):  # They name only where a mirror begins: its standby may move by itself.
         return "nodes"
     return "directories" if pair and not set(template.directories) <= set(pair.directories) else ""

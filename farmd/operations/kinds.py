@@ -14,6 +14,7 @@ KINDS = {
     "apply": "farmd.operations.apply_folder",
     "compose": "farmd.operations.compose.deploy",
     "deploy": "farmd.operations.deploy",
+    "new-standby": "farmd.operations.new_standby",
     "patch": "farmd.operations.patch",
     "rekey": "farmd.operations.members:REKEY",
     "remove": "farmd.operations.members:REMOVE",

@@ -6,11 +6,13 @@ from __future__ import annotations
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 
 from farmd.base.errors import DaemonUnreachable, FarmError
 from farmd.config.module import store
 from farmd.config.module.folder import MODULES, load_any
+from farmd.config.module.moved_standby import with_nodes_of
 from farmd.config.module.reader import MODULE_FILE
 from farmd.config.module.source import copy_folder
 from farmd.findings.catalogue.mirror_changes import (
@@ -28,7 +30,7 @@ from farmd.operations.clients import Clients
 from farmd.operations.module_change import is_managed, module_done, refuse_other_edits, require_started, wait_for_module
 from farmd.operations.module_condition import condition, has_started
 from farmd.operations.operator import Operator, plan_with_open_port
-from farmd.operations.progress import Progress, Steps, wait, wait_until
+from farmd.operations.progress import Progress, Steps, is_restarting, retry, wait, wait_until
 
 _PLAN_S = 30.0
 _RELOAD_S = _STOP_S = _START_S = 60.0
@@ -82,6 +84,21 @@ def change_mirror(cluster: Clients, config: Path, name: str, wanted: MirrorOptio
     if data is not None and data["wanted"]:
         require_started(data)
     yield module_done(condition(data) if data else "", data)
+
+
+def move_standby(cluster: Clients, name: str, leaves: str, comes: str) -> Steps[None]:
+    """Put the node `comes` in the place of `leaves`, the standby of module `name`, as `change_mirror` would.
+
+    Nobody is asked, so the caller has checked what `comes` sets aside. It starts from the module.toml in force: an edit
+    that nobody has applied must neither come into force this way, nor be in the way. Raises FarmError.
+    """
+    client = cluster.patient(_PLAN_S).client()
+    plan = partial(client.plan_mirror_change, name, MirrorOptions(other=comes))
+    planned = retry(plan, _RELOAD_S, is_restarting, 1.0).data["text"]
+    now = retry(client.configuration, _RELOAD_S, is_restarting, 1.0).data
+    text = with_nodes_of(now["modules"][name], planned)
+    with _kept_from_taking_over(cluster, name, leaves):
+        yield from commit(cluster, module=name, module_toml=text, based_on=now["revision"]["number"])
 
 
 def _refuse_own_directory(wanted: MirrorOptions) -> None:

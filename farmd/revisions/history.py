@@ -10,6 +10,8 @@ from enum import StrEnum
 from typing import Any
 
 from farmd.base.phrases import counted
+from farmd.model.new_standby import BY_ITSELF
+from farmd.model.runtime.callers import account_of
 from farmd.model.sync import SyncHistory
 
 
@@ -37,7 +39,7 @@ class ChangeEntry:
     is_undo: bool = False
     """farmd has made it to undo a rejected one."""
     is_automatic: bool = False
-    """certbot or `auto` has published it."""
+    """certbot or `auto` has published it, or farmd has made it to heal the cluster."""
     has_migration: bool = False
 
     @property
@@ -79,6 +81,7 @@ def _revision_entries(revisions: Sequence[Mapping[str, Any]]) -> list[ChangeEntr
             None if parts is None else tuple(parts),
             is_rejected=revision["number"] in undone,
             is_undo=revision["is_undo"],
+            is_automatic=account_of(revision["made_by"]) == BY_ITSELF,
         )
         entries.append(entry)
     return entries

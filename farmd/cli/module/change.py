@@ -9,8 +9,10 @@ import typer
 
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.cli.module.install import ConfigOption, terminal_operator
+from farmd.cli.operation import AbortOption, AttachOption, steered
 from farmd.cli.session import Session, verb
 from farmd.model.module_options import MirrorOptions
+from farmd.model.new_standby import NEW_STANDBY
 
 Words = list[str] | None
 
@@ -32,6 +34,8 @@ def change(
     image: Annotated[str, typer.Option("--image", metavar="SIZE", help="Grow its image to this size, e.g. 200G")] = "",
     other: Annotated[str, typer.Option("--with", metavar="NODE", help="Move its standby to this node")] = "",
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask")] = False,
+    attach: AttachOption = False,
+    abort: AbortOption = False,
     config: ConfigOption = DEFAULT_CONFIG,
 ) -> None:
     """Change the directories, image or standby of a module. Run it on the module's primary.
@@ -40,10 +44,14 @@ def change(
     application serves.
 
     Without options, it carries out what the module's files say already, and compares user ids with the standby.
+
+    --attach and --abort are for the move that farmd makes by itself when a standby is gone.
     """
     from farmd.operations.mirror_change import change_mirror
 
     wanted = MirrorOptions(
         tuple(add or ()), tuple(drop or ()), tuple(exclude or ()), tuple(include or ()), image, other
     )
+    if steered(session, NEW_STANDBY, attach, False, abort, subject=module, has_order=wanted != MirrorOptions()):
+        return
     session.follow(change_mirror(session, config, module, wanted, terminal_operator(session, yes)))

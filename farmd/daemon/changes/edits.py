@@ -10,8 +10,10 @@ from dataclasses import replace
 from farmd.base.errors import ConfigError
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.folder import check_name, without_replaced_rules
+from farmd.config.module.moved_standby import with_present_nodes
 from farmd.config.module.reader import plain_module
 from farmd.findings.catalogue.changes import ONLY_KEYS_DIFFER, ONLY_MEMBERS_DIFFER
+from farmd.findings.catalogue.spares import ONLY_STANDBY_DIFFERS
 from farmd.joining import farm_text
 from farmd.revisions.files import ClusterFiles, StoredFile, same_members
 
@@ -23,8 +25,8 @@ def rolled_back_files(
 ) -> tuple[ClusterFiles, str]:
     """Return the files for a rollback to revision `number`, and the change in words.
 
-    They are that revision's files `old`, with the nodes and keys of the present `files`. Raises Refused if only those
-    differ.
+    They are that revision's files `old`, with the nodes, standbys and keys of the present `files`. Raises Refused if
+    only those differ.
 
     A rollback gives the same files as the timed undo (`undone_to`), but it neither adds nor removes a server.
     The later revisions `since` show whether a server was renamed, or was removed before a new server got its number.
@@ -42,7 +44,23 @@ def rolled_back_files(
     if restored == files and restored != old:
         raise ONLY_KEYS_DIFFER.error(number=number)
     unchanged = ["the keys"] * (earlier != old) + ["the nodes and their addresses"] * (restored != earlier)
+    if (with_standbys := _with_standbys_of(restored, files)) != restored:
+        if with_standbys == files:
+            raise ONLY_STANDBY_DIFFERS.error(number=number)
+        restored = with_standbys
+        unchanged.append("the standbys")
     return restored, f"back to revision {number}" + (f", except for {', '.join(unchanged)}" if unchanged else "")
+
+
+def _with_standbys_of(old: ClusterFiles, present: ClusterFiles) -> ClusterFiles:
+    """Return the files `old`, with each mirror on the nodes that it has in the `present` files."""
+    modules = dict(old.modules)
+    for path in old.modules.keys() & present.modules.keys():
+        if path.endswith(MODULE_TOML) and path.count("/") == 1:
+            text, in_force = (files.modules[path].data.decode(errors="surrogateescape") for files in (old, present))
+            data = with_present_nodes(text, in_force).encode(errors="surrogateescape")
+            modules[path] = replace(modules[path], data=data)
+    return replace(old, modules=modules)
 
 
 def with_module(

@@ -82,6 +82,9 @@ class LibvirtGuests(Controller):
         recorded = await asyncio.to_thread(definition.recorded_modules)
         for name in sorted(recorded - {module.name for module in self._modules}):
             try:
+                if any(module.name == name and module.libvirt for module in self._config.modules):
+                    # It runs on two other nodes now, although this one may have been its primary when it was lost.
+                    await asyncio.to_thread(definition.mark_as_copy, name)
                 await asyncio.to_thread(definition.forget, name)
             except OSError as error:
                 found.append(findings.GUEST_LEFT_OVER(guest=name, node=self._me, cause=reason_and_file(error)))

@@ -20,6 +20,7 @@ from farmd.config.module.values import ModuleConfig
 from farmd.daemon.changes.mirror_ends import applied_mirrors, is_put_aside
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules.boot import disabled_units
+from farmd.daemon.modules.spares import note_former_replica
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
 from farmd.findings.catalogue.mirror_changes import LEAVING_REPLICA_IS_PRIMARY
 from farmd.host import systemd
@@ -84,7 +85,9 @@ class RemovedMirrors(Controller):
             try:
                 units = [] if name in self._tried else await self._services_to_keep(name)
                 self._tried.add(name)
+                await self._note_former_replica(name, is_ended=False)
                 await self._remove_mirror(name, units)
+                await self._note_former_replica(name, is_ended=True)
             except FarmError as error:
                 if name not in self._logged:
                     text = f"is no longer a module, but its mirror stays: {error}"
@@ -93,6 +96,10 @@ class RemovedMirrors(Controller):
                     self._emit_about(name, "module.mirror_stays", text)
                 self._logged.add(name)
         return StepResult(again_s=_DROP_S if remaining else UNTIL_WOKEN)
+
+    async def _note_former_replica(self, name: str, *, is_ended: bool) -> None:
+        if name in self._moved:
+            await note_former_replica(self._folder.parent, self._moved[name], is_ended=is_ended)
 
     async def _services_to_keep(self, name: str) -> list[str]:
         """Return the services of the former module `name` that must run on here without its mirror.

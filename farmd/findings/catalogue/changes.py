@@ -114,7 +114,8 @@ NODE_HAS_REPLICA = refusal(
     "node-has-replica",
     "node {node}",
     "module {module} has a replica of its data there",
-    "Remove that module first. Or, if {node} is lost, run `farmctl node replace {node}`",
+    "Move that replica with `farmctl module change {module} --with NODE`, or remove the module. "
+    "Or, if {node} is lost, run `farmctl node replace {node}`",
     runbook="add-remove-node",
 )
 KEY_NOT_IN_USE = refusal(

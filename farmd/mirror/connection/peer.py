@@ -8,12 +8,16 @@ connection. This module does not check the token, but passes it to `MirrorPeer.o
 A control connection begins with a segment of full size in each direction. If it stalls there, the network may lose
 large frames, and the next one has small segments. All other connections follow it. So the standby catches up, and can
 take over from a primary whose clients hang.
+
+For CONTROL, a module's mirror sends a digest of the caller's address in its place. A standby that was replaced while it
+was off still has the number and the keys of its successor, and must not take that one's connection.
 """
 
 from __future__ import annotations
 
 import asyncio
 import errno
+import hashlib
 import logging
 import math
 import socket
@@ -25,6 +29,7 @@ from contextlib import suppress
 from dataclasses import replace
 from enum import IntEnum
 from ipaddress import ip_address
+from pathlib import Path
 
 from farmd.base.errors import PeerError, reason
 from farmd.base.net import port_owner
@@ -33,7 +38,7 @@ from farmd.base.net.rpc_format import Message
 from farmd.base.net.segments import SMALL_SEGMENT_BYTES, use_small_segments
 from farmd.base.tasks import Tasks
 from farmd.channel.keys import Keys, check_name, node_name
-from farmd.config.mirror.reader import MirrorConfig, parse_host_port
+from farmd.config.mirror.reader import MODULE_KEYS, MirrorConfig, parse_host_port
 from farmd.findings.catalogue.agent import PEER_BARRED, PEER_NOT_REACHED
 from farmd.findings.catalogue.mirror_settings import MIRROR_PORT_HELD
 from farmd.mirror.connection.control import MAX_BYTES, MESSAGE_NAME, Control
@@ -184,7 +189,7 @@ class MirrorPeer:
             began = time.monotonic()
             connected_s = math.inf
             try:
-                sock = await self.call(ConnectionKind.CONTROL, 0)
+                sock = await self.call(ConnectionKind.CONTROL, self._own_token())
                 connected_s = time.monotonic()
                 await self._run_session(await self._open_control(sock, server=False))
             except PeerError as error:
@@ -200,10 +205,14 @@ class MirrorPeer:
             if time.monotonic() - began < 1:
                 await asyncio.sleep(0.3)
 
+    def _own_token(self) -> int:
+        # The nodes of a standalone mirror may know each other by other addresses than those they listen at.
+        return _digest_of(self.config.listen) if MODULE_KEYS in Path(self.config.keys or "/").parts else 0
+
     async def call(self, kind: ConnectionKind, token: int) -> socket.socket:
         """Open a connection of `kind` to the peer, send the greeting, and return the non-blocking socket.
 
-        `token` is the number announced for it over the control connection, or 0 for that connection itself. Raises
+        `token` is the number announced for it over the control connection, which has its own kind of token. Raises
         PeerError, also while connections are `barred`.
         """
         if self.barred:
@@ -292,6 +301,8 @@ class MirrorPeer:
                 raise ConnectionResetError(f"it is not a node of this mirror: {why}. {step}")
             if self.barred:
                 raise ConnectionResetError(self.barred)
+            if kind == ConnectionKind.CONTROL and token not in (0, _digest_of(self.config.peer)):
+                raise ConnectionResetError(f"this mirror's other node is {self.config.peer}")
             if kind == ConnectionKind.CONTROL:
                 self._tasks.start(self._run_session(await self._open_control(sock, server=True)))
             else:
@@ -337,6 +348,10 @@ class MirrorPeer:
             self._has_small_segments = 0 < control.segment_bytes <= SMALL_SEGMENT_BYTES
         control.send_message({MESSAGE_NAME: "padding", "text": " " * control.segment_bytes})
         return control
+
+
+def _digest_of(place: str) -> int:
+    return int.from_bytes(hashlib.blake2b(place.encode(), digest_size=8).digest(), "little")
 
 
 def _keep_alive(sock: socket.socket, every_s: float) -> None:
