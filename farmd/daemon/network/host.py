@@ -51,8 +51,6 @@ from farmd.host.vips import setup, watch
 from farmd.host.vips.answering import AnswerWatch
 from farmd.host.vips.watch import HostPicture
 from farmd.model.answers import ServiceData
-from farmd.model.cluster.nodes import SILENT
-from farmd.model.cluster.unavailability import Unavailability
 from farmd.model.network.interfaces import InterfaceFacts
 from farmd.model.network.rules import Rule
 from farmd.model.runtime.events import EventType
@@ -213,11 +211,8 @@ class HostController(Controller):
         if self._reach is None:
             return
         mac = self._reach.poll()
-        # Peers' frames are missing if a host has taken the virtual MAC, but also while a switch reboots. Heartbeats
-        # tell the two apart, so check them now: once the switch is back, they show nothing of the gap.
-        is_cut_off = self._isolation or self._bridges
-        if (self._reach.is_quiet or self._reach.is_lost) and (is_cut_off or not await self._others_live()):
-            self._reach.begin_anew()  # No peer could be heard anyway, so the silence proves nothing.
+        if self._isolation or self._bridges:
+            self._reach.begin_anew()  # This host takes the frames itself, so the silence says nothing about the switch.
         self._is_deaf = self._reach.is_lost
         if self._is_deaf and self._moves.see(VIRTUAL_MAC_UNHEARD.code):
             self._emit("virtual-mac.lost", self._mac_unheard_finding().text)
@@ -235,19 +230,6 @@ class HostController(Controller):
         text = next((finding.text for finding in self._impostor_findings()), "VIPs are at the usual virtual MAC again")
         if self._moves.see(text):  # Log each text once: a forger can make the farm move every few seconds.
             self._emit("virtual-mac.moved", text)
-
-    async def _others_live(self) -> bool:
-        """Return whether the engine hears two or more peers that have a farmd: only a farmd sends the test frames.
-
-        One is too few: a peer's engine reports a missing farmd only after 30 s.
-        """
-        try:
-            report = await self._engine.report()
-        except FarmError:
-            return False
-        members = frozenset() if report.view is None else report.view.members - {self._config.me.id}
-        heard = (peer for peer in report.peers if peer.id in members and peer.state not in SILENT)
-        return sum(Unavailability.UNATTENDED not in peer.unavailable for peer in heard) > 1
 
     @property
     def _has_moved(self) -> bool:

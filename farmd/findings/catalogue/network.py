@@ -46,9 +46,8 @@ VIRTUAL_MAC_MOVED = VIRTUAL_MAC_TAKEN.variant(
 
 VIRTUAL_MAC_UNHEARD = error(
     "virtual-mac-unheard",
-    "frames for the virtual MAC do not reach this node. Possible causes: "
-    "farmd is stopped on all other nodes; another host has sent from that address; the switch does not flood",
-    "First run `systemctl status farmd` on the other nodes: their farmd sends these frames. Go on only if it runs. "
+    "frames for the virtual MAC do not reach this node, although broadcasts do: "
+    "another host has sent from that address, or the switch does not flood",
     'If a change of farm.toml began this, run `farmctl rollback`. Otherwise write virtual_mac = "{other_mac}" below '
     '[farm], or delivery = "directed" if the switch does not flood, then run `farmctl apply`',
     runbook="vip-silent",

@@ -9,6 +9,9 @@ unauthenticated client cannot forge them, and can replay one only until a farmd 
 
 The switch's port may be a node's own. That node still hears everybody at the usual address. So a node that has lost
 the usual address says so in its frames, and the nodes that hear this move, too.
+
+A third frame goes to the broadcast address, and shows that the other two were sent. So only the time in which a peer
+is heard there counts against the switch: a farmd that is busy or stopped sends nothing, and reads nothing.
 """
 
 from __future__ import annotations
@@ -43,9 +46,10 @@ _FLOOD, _SIEGE_ROUNDS = 1024, 10
 _MISSED = 2
 """The usual address is lost if a peer is heard only at the spare address for this many rounds in a row."""
 _SILENT_S = 10.0
-"""Both addresses count as lost if no peer was heard for this long. A restart of all farmds can look the same."""
-_QUIET_S = 1.5
-"""A silence of this length may become a gap, so its cause is looked for while it lasts."""
+"""Both addresses count as lost if peers were heard only at the broadcast address for this long."""
+_ROUND_S = 1.5
+"""One round counts for this much of a silence at most, however late it has come."""
+_EVERYBODY = b"\xff" * 6
 _GAP_S, _GAPS_S, _LATELY_S = 3.0, 20.0, 60.0
 """Both also count as lost if gaps longer than `_GAP_S` add up to `_GAPS_S` within `_LATELY_S`. A host that sends from
 both addresses may pause every few seconds.
@@ -128,10 +132,6 @@ class Silence:
             self._gaps = [(at_s, long_s) for at_s, long_s in self._gaps if at_s > now_s - _LATELY_S] + [(now_s, gap_s)]
         self._heard_s = now_s
 
-    def is_on(self, now_s: float) -> bool:
-        """Return whether no node has been heard for at least `_QUIET_S`."""
-        return now_s - self._heard_s >= _QUIET_S
-
     def is_long(self, now_s: float) -> bool:
         """Return whether the silence, or the sum of recent ones, is so long that clients hardly get through either."""
         lately_s = sum(long_s for at_s, long_s in self._gaps if at_s > now_s - _LATELY_S)
@@ -149,7 +149,11 @@ class Reach:
         self._choice = Choice(usual, spare, best)
         self._seals = Seals(key)
         self._wires: list[tuple[socket.socket, bytes]] = []
-        self._silence = Silence(time.monotonic())
+        self._watched_s = 0.0
+        """The clock of `_silence`. It runs only while peers are known to send."""
+        self._sent_s = time.monotonic()
+        """When a frame of a peer last came, at any address."""
+        self._silence = Silence(self._watched_s)
         self._siege = 0
         """For how many more rounds only known nodes' frames are admitted."""
 
@@ -164,41 +168,43 @@ class Reach:
     def poll(self) -> bytes:
         """Read the peers' test frames, send this node's, and return the virtual MAC at which to announce the VIPs.
 
-        Each call is one round of the test. It also updates `is_quiet` and `is_lost`, and tightens the sockets' filter
+        Each call is one round of the test. It also updates `is_lost`, and tightens the sockets' filter
         during a flood of invalid frames.
         """
-        before, runs = self._siege, self._seals.runs
-        heard = {pair for wire, _ in self._wires for pair in self._read(wire)}
+        before = self._siege
+        sent = {pair for wire, _ in self._wires for pair in self._read(wire)}
+        heard = {(to, sender) for to, sender in sent if to != _EVERYBODY}
         if before and self._siege == before:
             self._siege -= 1
         if bool(before) != bool(self._siege):
             for wire, _ in self._wires:
                 attach(wire, self._admitted())
-        if not self._wires:
-            self.begin_anew()  # Who does not listen learns nothing from a silence.
-        if self._seals.runs > runs:
-            self.begin_anew()  # A peer's farmd has just started, so it sent nothing during the silence.
+        now_s = time.monotonic()
+        if sent:
+            self._watched_s += min(now_s - self._sent_s, _ROUND_S)
+            self._sent_s = now_s
+        elif now_s - self._sent_s > _SILENT_S:
+            self.begin_anew()  # Nothing says any more that the fault lasts.
         if heard:
-            self._silence.end(time.monotonic())
+            self._silence.end(self._watched_s)
         for wire, mac in self._wires:
-            for to in (self._choice.usual, self._choice.spare):
+            for to in self._addresses:
                 with suppress(OSError):  # The interface is down or full: the next round comes.
                     wire.send(self._seals.frame(to, mac, has_lost=self._choice.has_lost))
         return self._choice.end_round(heard, peer_has_lost=any(sender in self._seals.losers for _, sender in heard))
 
     @property
-    def is_quiet(self) -> bool:
-        """Whether no peer's frames have arrived lately."""
-        return self._silence.is_on(time.monotonic())
+    def _addresses(self) -> tuple[bytes, ...]:
+        return self._choice.usual, self._choice.spare, _EVERYBODY
 
     @property
     def is_lost(self) -> bool:
-        """Whether neither virtual MAC seems to bring frames to this node. Also True if all peers' daemons stall."""
-        return self._silence.is_long(time.monotonic())
+        """Whether neither virtual MAC brings this node the frames that its peers send."""
+        return self._silence.is_long(self._watched_s)
 
     def begin_anew(self) -> None:
         """Reset the measured time in which no peer was heard."""
-        self._silence = Silence(time.monotonic())
+        self._silence = Silence(self._watched_s)
 
     def close(self) -> None:
         """Close all sockets, which stops sending and receiving."""
@@ -217,9 +223,9 @@ class Reach:
         return set(filter(None, opened))
 
     def _admitted(self) -> list[Instruction]:
-        """Return the sockets' BPF filter: frames for the two virtual MACs, and during a flood only from known nodes."""
+        """Return the sockets' BPF filter: frames for the test's addresses, and during a flood only from known nodes."""
         program: list[Instruction] = []
-        for to in (self._choice.usual, self._choice.spare):
+        for to in self._addresses:
             ways = [to + sender for sender in self._seals.senders if self._siege] or [to]
             for way in ways:
                 program += accept_if(bytes_at(0, way))
@@ -241,11 +247,6 @@ class Seals:
     def senders(self) -> set[bytes]:
         """The MAC addresses of the nodes that were heard."""
         return {sender for (_, sender), _ in self._newest}
-
-    @property
-    def runs(self) -> int:
-        """The number of distinct runs of farmd whose frames were heard so far."""
-        return len({run for _, run in self._newest})
 
     def frame(self, to: bytes, sender: bytes, *, has_lost: bool = False) -> bytes:
         """Return the next authenticated test frame from the MAC `sender` to the MAC `to`.

@@ -17,6 +17,7 @@ from tests.raising import raises_kind
 from tests.unit import farms
 
 USUAL, SPARE = b"usual!", b"spare!"
+EVERYBODY = b"\xff" * 6
 ONE, TWO = b"node 1", b"node 2"
 BOTH = {(USUAL, ONE), (SPARE, ONE), (USUAL, TWO), (SPARE, TWO)}
 
@@ -76,21 +77,34 @@ def test_who_pauses_every_eight_seconds_is_noticed_and_a_restart_of_farmd_is_not
     assert not silence.is_long(200.0)
 
 
-@pytest.mark.parametrize("was_stopped", [True, False])
-def test_a_gap_does_not_count_if_the_peers_farmd_was_stopped(
-    monkeypatch: pytest.MonkeyPatch, *, was_stopped: bool
-) -> None:
-    """The peer's engine reports a missing farmd only after 30 s."""
+@pytest.mark.parametrize(
+    ("pause_s", "addresses", "is_lost"),
+    [
+        (1, [USUAL, SPARE, EVERYBODY], False),
+        (12, [USUAL, SPARE, EVERYBODY], False),  # A busy farmd, here or there.
+        (4, [USUAL, SPARE], False),  # Of release 7227c079.
+        (1, [], False),
+        (1, [EVERYBODY], True),
+        (4, [EVERYBODY], True),
+    ],
+)
+def test_the_switch_is_blamed_only_for_frames_that_a_peer_has_sent(monkeypatch, pause_s, addresses, is_lost):
     clock, wire, peer = MagicMock(return_value=0.0), MagicMock(), Seals(b"key")
     monkeypatch.setattr("farmd.host.frames.reach.time", MagicMock(monotonic=clock))
     node = Reach(USUAL, SPARE, b"key")
     node._wires = [(wire, b"node 9")]
 
-    for at_s, sender in ((1.0, peer), (26.0, Seals(b"key") if was_stopped else peer)):
-        clock.return_value, wire.recv.side_effect = at_s, [sender.frame(USUAL, ONE), BlockingIOError]
+    def is_lost_after(seconds, arriving):
+        clock.return_value += seconds
+        wire.recv.side_effect = [*(peer.frame(to, ONE) for to in arriving), BlockingIOError]
         node.poll()
+        return node.is_lost
 
-    assert node.is_lost is not was_stopped
+    seen = [is_lost_after(pause_s, addresses) for _ in range(20)]
+
+    assert (any(seen[:5]), any(seen), seen[-1]) == (False, is_lost, is_lost)
+    assert {sent.args[0][:6] for sent in wire.send.call_args_list} == {USUAL, SPARE, EVERYBODY}
+    assert not is_lost_after(11, []), "the peers' farmds have stopped"
 
 
 def test_a_farmd_that_starts_again_leaves_the_vips_where_they_are(tmp_path: Path) -> None:

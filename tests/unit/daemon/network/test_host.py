@@ -24,8 +24,6 @@ from farmd.daemon.runtime.engine_client import EngineClient
 from farmd.daemon.runtime.offenders import Offenders
 from farmd.host.frames import reach
 from farmd.host.net.listeners import Listener
-from farmd.model.cluster.nodes import MemberState
-from farmd.model.cluster.unavailability import Unavailability
 from farmd.model.cluster.view import View, successor
 from farmd.model.network.rules import Affinity, Protocol, Rule
 from tests.unit import farms
@@ -151,53 +149,24 @@ def test_the_farms_own_virtual_mac_is_not_called_another_host() -> None:
     assert "another host" in found.finding((farms.VIP4, b"foreign")).text
 
 
-def test_the_switch_is_not_blamed_for_frames_that_nobody_sent(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A server that was left alone keeps the view in which the others were members."""
+@pytest.mark.parametrize("bridges", [(), (("eth0", "br1"),)])
+def test_the_switch_is_not_blamed_for_frames_that_a_bridge_takes(monkeypatch: pytest.MonkeyPatch, bridges) -> None:
     now_s = 0.0
-    monkeypatch.setattr("farmd.host.frames.reach.time.monotonic", lambda: now_s)
+    monkeypatch.setattr("farmd.host.frames.reach.time", MagicMock(monotonic=lambda: now_s))
     keeper: Any = object.__new__(HostController)
-    keeper._config, keeper._engine, keeper._isolation = farms.config(), SilentEngine(farms.view()), ""
-    keeper._moves, keeper._emit, keeper._bridges = Offenders(1.0), MagicMock(), ()
+    keeper._config, keeper._isolation = farms.config(), ""
+    keeper._moves, keeper._emit, keeper._bridges = Offenders(1.0), MagicMock(), bridges
     keeper._usual_mac = keeper._config.virtual_mac
     keeper._reach = reach.Reach(keeper._config.virtual_mac, b"spare!", b"key")
-    keeper._reach._wires = wires = [(MagicMock(recv=MagicMock(side_effect=BlockingIOError)), b"node 1")]
-    up = keeper._engine.said
-    off = replace(up, peers=(up.peers[0], *(replace(peer, state=MemberState.FAILED) for peer in up.peers[1:])))
+    wire, peer = MagicMock(), reach.Seals(b"key")
+    keeper._reach._wires = [(wire, b"node 1")]
 
-    def is_deaf_after(seconds: int, said: EngineReport) -> bool:
-        nonlocal now_s
-        keeper._engine.said = said
-        for _ in range(seconds):
-            now_s += 1
-            asyncio.run(keeper._stay_reachable())
-        return bool(keeper._is_deaf)
-
-    assert [is_deaf_after(30, off), is_deaf_after(5, up), is_deaf_after(10, up)] == [False, False, True]
-
-    bare = replace(
-        up, peers=(up.peers[0], *(replace(one, unavailable=(Unavailability.UNATTENDED,)) for one in up.peers[1:]))
-    )
-    assert not is_deaf_after(1, bare), "their engines run, but only a farmd sends the frames"
-    assert not is_deaf_after(30, bare)
-    keeper._reach._silence.end(now_s)
-    assert not is_deaf_after(2, up), "their farmds are back"
-
-    assert not is_deaf_after(2, off)
-    for _ in range(8):  # The switch reboots again and again, and the peers' frames come in between.
-        assert not is_deaf_after(3, off)
+    for _ in range(15):
         now_s += 1
-        keeper._reach._silence.end(now_s)
-        assert not is_deaf_after(1, up)
+        wire.recv.side_effect = [peer.frame(b"\xff" * 6, b"node 2"), BlockingIOError]
+        asyncio.run(keeper._stay_reachable())
 
-    keeper._reach.close()
-    now_s += 30
-    assert not is_deaf_after(1, up), "its own sockets were closed"
-    keeper._reach._wires = wires
-    keeper._reach._silence.end(now_s + 1)
-    assert not is_deaf_after(2, up), "nor does that time count as a gap"
-
-    keeper._bridges = (("eth0", "br1"),)
-    assert not is_deaf_after(30, up), "the frames do come, but the bridge takes them"
+    assert keeper._is_deaf is not bool(bridges)
 
 
 @pytest.mark.parametrize("failing", ["look", "rivals"])
