@@ -7,16 +7,21 @@ import asyncio
 import secrets
 import socket
 import struct
+from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
-from farmd.base.errors import reason
-from farmd.checks.probe import CheckFailed, ModuleProbe
+from farmd.base.errors import KernelError, reason
+from farmd.checks.probe import CheckFailed, CheckSymptom, ModuleProbe
+from farmd.host.net.addresses import VIP_HOMES, interface_of
 
 _HEADER = struct.Struct("!6H")
 _RECORD = struct.Struct("!HHIH")
 _TYPES = {4: 1, 6: 28}
 """A and AAAA, by IP version."""
 _CODES = {1: "bad question", 2: "server failure", 3: "no such name", 5: "refused"}
+_LOOPBACK = {4: "127.0.0.1", 6: "::1"}
+_SOURCE_S = 0.3
+"""A server that runs answers sooner, unless its access rules drop the question."""
 
 
 class DnsCheck(ModuleProbe):
@@ -52,7 +57,36 @@ class DnsCheck(ModuleProbe):
         if self._expected is not None and self._expected not in answered_addresses:
             named = ", ".join(map(str, answered_addresses)) or "nothing"
             raise CheckFailed(f"{self._server} says {named} for {self._name}, not {self._expected}")
+        await self._require_own_source()
         return f"{self._server} answers for {self._name}"
+
+    async def _require_own_source(self) -> None:
+        """Raise CheckFailed if the server is a VIP of this node, and answers clients from another address.
+
+        A question from this node to its VIP comes from that VIP, so its answer always looks right.
+        """
+        with suppress(ValueError, KernelError):  # A host name; or the next poll will know.
+            vip = ip_address(self._server)
+            is_vip = not vip.is_loopback and interface_of(vip) in VIP_HOMES
+            if is_vip and await answering_address(vip, self._port) not in (None, vip):
+                text = f"{vip}:{self._port} answers from another address, so clients drop its answers"
+                raise CheckFailed(f"{text}. Let it listen on {vip} by name", CheckSymptom.DELIBERATE)
+
+
+async def answering_address(server: IPv4Address | IPv6Address, port: int) -> IPv4Address | IPv6Address | None:
+    """Ask the name server at this node's address `server` from another address, and return the source of its answer.
+
+    Any answer counts, also a refusal. Returns None if none comes.
+    """
+    loop = asyncio.get_running_loop()
+    family = socket.AF_INET if server.version == 4 else socket.AF_INET6
+    with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as wire:
+        wire.bind((_LOOPBACK[server.version], 0))
+        wire.sendto(question(secrets.randbits(16), "localhost", _TYPES[4]), (str(server), port))
+        async with asyncio.timeout(_SOURCE_S):
+            _, (source, *_) = await loop.sock_recvfrom(wire, 4096)
+        return ip_address(source)
+    return None
 
 
 def question(ident: int, name: str, kind: int) -> bytes:

@@ -54,7 +54,7 @@ from farmd.host.cgroups import group_of, paths_by_id
 from farmd.host.net.listeners import Listener, listeners
 from farmd.model.module_options import ReadyOptions
 from farmd.model.network.rules import Address, Protocol, at_port
-from farmd.modules import discovery, widening
+from farmd.modules import discovery, name_servers, widening
 
 _FOLDER = Path(__file__).parent / "ready"
 _POLL_S = 2.0
@@ -295,6 +295,8 @@ async def plan(
     notes = [entry.note] if entry.note else []
     entry = await _with_redis_opened(entry, unit, state, wanted)
     ports, vip = _choose_ports(entry, unit, state, wanted, notes), ip_address(wanted.vip)
+    if _NAMES in ports and state.runs and not wanted.is_vip_outside:
+        await name_servers.refuse_unusable(unit, vip)
     checked = [port for port in ports if port == _NAMES or port.endswith("/tcp")]
     checks = [
         _protocol_check(vip, port, entry.speaks) if entry.speaks else await _choose_check(vip, port, notes)
