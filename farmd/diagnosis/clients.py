@@ -85,7 +85,7 @@ class ServiceClients:
         nodes = [node for node in self._votes if self.all_fail or not self._reports_itself(node)]
         failing = [node for node in nodes if self._errors([node]).fraction >= _MOST]
         errors = self._errors(failing)
-        is_sure = errors.bad >= PROOF.clients
+        is_sure = errors.bad >= PROOF.clients or (bool(failing) and self._is_nobody_served())
         if is_sure or sum(self._traffic[node]["errors"] for node in failing) >= _LEAST_ERRORS:
             kind = CLIENTS_GET_ERRORS if is_sure else FEW_CLIENTS_GET_ERRORS
             yield kind(group=self._name, serving=failing, failed=errors.bad, clients=errors.total)
@@ -93,6 +93,17 @@ class ServiceClients:
             if node not in failing and (slowness := self._slowness(node)):
                 yield slowness
         yield from filter(None, (self._overload(), self._imbalance()))
+
+    def _is_nobody_served(self) -> bool:
+        """Return whether every recent client and nearly every request has failed, however few the clients are."""
+        members = (member for status in self._statuses.values() for member in status["members"])
+        for member in (member for member in members if member["name"] not in self._statuses):
+            if any(share["group"] == self._name and share["buckets"] for share in member["groups"]):
+                return False  # That node may serve many.
+        clients = self._errors(self._votes)
+        errors = sum(traffic["errors"] for traffic in self._traffic.values())
+        answers = sum(sum(traffic["answers_by_time"]) for traffic in self._traffic.values())
+        return 0 < clients.bad == clients.total and errors >= max(_LEAST_ERRORS, _NEARLY_ALL * answers)
 
     def _overload(self) -> Finding | None:
         """Return a finding if one client slows a node down, or all serving nodes are unusually slow; else None."""

@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 _MOST = 0.5
 _NEARLY_ALL = 0.9
 _LEAST_FAILED = 10
+_LEAST_ON_QUIET_SITE = 5
+"""So many lost requests count if no other was answered for most of a minute."""
 
 
 class ProxiedRequests:
@@ -33,6 +35,11 @@ class ProxiedRequests:
                 for data in proxy["nodes"] if proxy["application"] == name else ():
                     self._seen.setdefault(data["node"], []).append((reporter, proxy["seconds"], data))
         self._whole = self._counts(list(self._seen))
+        self._least_lost = _LEAST_FAILED
+        seen = (data for of_node in self._seen.values() for _, _, data in of_node)
+        lately = sum((RequestCounts(**data.get("lately", data["recent"])) for data in seen), NO_REQUESTS)
+        if not lately.answered and self._whole.lost < _LEAST_FAILED:
+            self._whole, self._least_lost = lately, _LEAST_ON_QUIET_SITE
 
     @property
     def are_served(self) -> bool:
@@ -47,7 +54,7 @@ class ProxiedRequests:
     def findings(self) -> Iterator[Finding]:
         """Yield findings if most requests fail, or if the application is unreachable, hangs or fails on a node."""
         if self._fail(_MOST):
-            serving = [node for node in self._seen if self._counts([node]).failed]
+            serving = [node for node in self._seen if self._counts([node]).failed] or self.nodes
             requests = self._whole.answered + self._whole.lost
             yield proxy_findings.REQUESTS_FAIL(
                 group=self._name, serving=serving, failed=self._whole.lost, requests=requests
@@ -102,6 +109,6 @@ class ProxiedRequests:
         return sum((RequestCounts(**data["recent"]) for node in nodes for _, _, data in self._seen[node]), NO_REQUESTS)
 
     def _fail(self, part: float) -> bool:
-        """Return whether at least `_LEAST_FAILED` requests were lost, and those are at least `part` of all."""
+        """Return whether enough requests were lost to tell, and those are at least `part` of all."""
         lost = self._whole.lost
-        return lost >= _LEAST_FAILED and lost >= part * (lost + self._whole.answered)
+        return lost >= self._least_lost and lost >= part * (lost + self._whole.answered)

@@ -22,6 +22,7 @@ from farmd.proxy.runtime import ProxyReading, ServerReading
 from farmd.proxy.template import ProxyBackends, ProxySite, keeps_addresses
 
 _PEERS_S = 3.0
+_LATELY_S = 45.0
 _TOLD_AFTER_S = 10.0
 """By then the module's own checks have noticed what is wrong on the node itself."""
 
@@ -106,6 +107,8 @@ class ProxiedApplication:
         """Return the application's state and request counts on each node, by HAProxy's last reading."""
         now_s = monotonic()
         from_s, recent = self.outliers.since(now_s - RECENT_S)
+        lately = self.outliers.since(now_s - _LATELY_S)[1]
+        has_lost = any(counts.lost for counts in lately.values())
         nodes = []
         for node, server in self._servers.items():
             if node not in self._names:
@@ -119,6 +122,8 @@ class ProxiedApplication:
                 response_mean_seconds=server.response_mean_s,
                 recent=recent.get(node, NO_REQUESTS).as_data(),
             )
+            if has_lost:
+                data["lately"] = lately.get(node, NO_REQUESTS).as_data()
             if self.trial is not None:
                 total = self.outliers.totals.get(node, NO_REQUESTS)
                 data["trial"] = (total - self.trial.get(node, NO_REQUESTS)).as_data()

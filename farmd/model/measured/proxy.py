@@ -76,6 +76,8 @@ class ProxiedNodeData(TypedDict):
     """Of its last 1,024 requests."""
     recent: dict[str, int]
     """The `RequestCounts` within the proxy's `seconds`."""
+    lately: NotRequired[dict[str, int]]
+    """The same within three quarters of a minute, for a quiet site. Only if the proxy has lost a request in them."""
     trial: NotRequired[dict[str, int]]
     """The same since a canary began."""
 
