@@ -30,6 +30,7 @@ from farmd.findings.catalogue import (
     network,
     ocf,
     patching,
+    planned,
     probes,
     proxy,
     recovery,
@@ -78,7 +79,7 @@ def codes(*kinds: FindingKind) -> frozenset[str]:
 TAKEN_OUT = codes(members.NODE_DRAINED, members.NODE_LEAVING, members.NODE_LEFT)
 UNDER_WAY = codes(patching.PATCH_UNDER_WAY, runner.OPERATION_UNDER_WAY)
 PLANNED = TAKEN_OUT | UNDER_WAY | codes(
-    runner.OPERATION_WAITS,
+    runner.OPERATION_WAITS, planned.SERVICE_STARTING,
     members.NODE_JOINING, traffic.NODE_RECOVERING, traffic.ROLL_UNDER_WAY, health.SERVICE_STOPPED,
     health.MODULE_STOPPED, mirrors.MIRROR_STOPPED, updates.APPLICATION_UPDATING,
 )
@@ -145,6 +146,11 @@ WITHOUT_CLIENTS = NOT_ANSWERING | WITHOUT_LEASE | _OLD_FILES | _FAILS_CLIENTS | 
 _UNREAD_LOG = codes(access_logs.ACCESS_LOG_UNREADABLE, access_logs.ACCESS_LOG_NOT_UNDERSTOOD)
 STOPPING = WITHOUT_CLIENTS | WITHOUT_REPLICA | _UNREPLICATED | codes(traffic.GROUP_UNSERVED, traffic.MODULE_UNSERVED)
 """The likely reasons for a service that is down."""
+OF_A_START = UNWELL | _DEAF | _UNREPLICATED | _FAILS_CLIENTS | codes(
+    traffic.PEER_CANNOT_SERVE, traffic.MODULE_UNSERVED, modules.MODULE_NOT_IN_FORCE, balancing.CLIENTS_GET_ERRORS,
+    proxy.APPLICATION_UNREACHABLE,
+)
+"""What nodes report of a service that is starting or moving."""
 
 _UNASKED = codes(unasked.NODE_UNASKED)
 
@@ -172,6 +178,7 @@ LINKS = (
     ),
     CausalLink(codes(mirrors.VOTER_UNREACHABLE, sync.SYNC_PEER_SILENT, upload_folders.UPLOADS_BEHIND), _LOSSY),
     # Planned operations
+    CausalLink(OF_A_START, codes(planned.SERVICE_STARTING), LinkScope.CLUSTER),
     CausalLink(codes(traffic.ROLL_UNDER_WAY), UNDER_WAY, LinkScope.CLUSTER),
     CausalLink(codes(members.NODE_DRAINED), UNDER_WAY, LinkScope.DRAINER),
     # Shared paths
