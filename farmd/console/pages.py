@@ -58,7 +58,9 @@ async def overview_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress
         "problems": overview.other_problems(seen),
         "idle_vips": overview.idle_vips(seen),
         "traffic": traffic.by_service(seen, await poller.history(visit, seen, traffic.SPARK_S)),
-        **await _chart_values(poller, visit, seen, wanted, [member["name"] for member in seen.nodes], seen.stories),
+        **await _chart_values(
+            poller, visit, seen, wanted, [member["name"] for member in seen.nodes], seen.first_stories
+        ),
     }
     return Page("overview.html", seen.farm, seen, values=values, answers=answers)
 
@@ -76,7 +78,7 @@ async def node_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress) ->
         "contact": nodepage.contact(seen, member),
         "facts": nodepage.facts(seen, member),
         "role": nodepage.role(seen, member),
-        **await _chart_values(poller, visit, seen, wanted, [member["name"]], seen.stories),
+        **await _chart_values(poller, visit, seen, wanted, [member["name"]], seen.first_stories),
     }
     return Page("node.html", f"{answers[0].says}: {seen.farm}", seen, values=values, answers=answers)
 

@@ -10,6 +10,7 @@ from functools import cached_property
 from urllib.parse import quote
 
 from farmd.diagnosis import ClusterDiagnosis, Impact, ProblemCause, ServiceRow, diagnose
+from farmd.diagnosis.echoes import linked
 from farmd.model.answers import (
     ApplicationData,
     EventData,
@@ -185,9 +186,14 @@ class Seen:
 
     @property
     def stories(self) -> list[StoryData]:
-        """The newest failovers and switchovers that any node reports, each once."""
+        """The newest failovers and switchovers that any node reports, each once. Each echo names its cause."""
         stories = {story["id"]: story for status in self.everybody() for story in status.get("stories", [])}
-        return [story for story in stories.values() if story["about"] != WHOLE_CLUSTER]
+        return [story for story in linked(stories.values()) if story["about"] != WHOLE_CLUSTER]
+
+    @property
+    def first_stories(self) -> list[StoryData]:
+        """The `stories` that are no echoes."""
+        return [story for story in self.stories if "echo_of" not in story]
 
     @property
     def lost(self) -> list[MemberData]:

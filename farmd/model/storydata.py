@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from enum import StrEnum
 from typing import NotRequired, TypedDict
 
 WHOLE_CLUSTER = "the cluster"
@@ -33,6 +34,45 @@ class BudgetPart(TypedDict):
 
     ms: int
     what: str
+
+
+class VerdictNews(StrEnum):
+    """The kinds of stories about the cluster's verdict."""
+
+    FAULT = "verdict.fault"
+    SYMPTOM = "verdict.symptom"
+    """Services fail their clients, and the verdict knows no cause."""
+    OVER = "verdict.over"
+
+
+class StoryFacts(TypedDict):
+    """What links a story to its cause. For farmd itself: read `echo_of`."""
+
+    kind: str
+    """The type of the event with which it began, or a `VerdictNews`."""
+    clocks: dict[str, int]
+    """By node, the milliseconds by which its clock was ahead of the author's."""
+    lasted_ms: int | None
+    """Until its module was served again, or its node was back. None if that is not known."""
+    noticed_ms: int
+    """How long clients had failed at `at`. Negative if they failed only later, as in a switchover."""
+    was_away: bool
+    """Its author was out of the cluster, or had only just returned."""
+    backends: list[str]
+    """The services on one node, such as databases, that it has left unserved."""
+    needs: list[str]
+    """The modules for which its module waited."""
+    former_owners: list[str]
+    subjects: list[str]
+    """Of a change of the verdict: the services and lost nodes that it is about."""
+
+
+class StoryEcho(TypedDict):
+    """Something that followed from a story, and how many milliseconds after that story's beginning."""
+
+    id: str
+    at_ms: int
+    text: str
 
 
 class StoryData(TypedDict):
@@ -76,6 +116,11 @@ class StoryData(TypedDict):
     """The cluster's verdict at that time, in words; "" if it is not known."""
     faults: NotRequired[list[str]]
     """All that was wrong at that time, each with its remedy. The story itself may be about one of them, or none."""
+    echo_of: NotRequired[str]
+    """The id of the story from which this one follows, such as that of a lost node."""
+    echoes: NotRequired[list[StoryEcho]]
+    """The stories that follow from this one. Missing in a list of stories, and if there are none."""
+    facts: NotRequired[StoryFacts]
 
 
 class StoryList(TypedDict):

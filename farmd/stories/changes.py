@@ -15,12 +15,13 @@ from typing import Annotated, NamedTuple
 from farmd.base.net.codec import WireForm
 from farmd.base.phrases import listed
 from farmd.diagnosis import ClusterDiagnosis, Impact, ProblemCause, ServiceState, nodes_to_ask
+from farmd.diagnosis.echoes import began_ms, is_told_by_cause
+from farmd.diagnosis.links import OF_A_START
 from farmd.findings.catalogue.balancing import CLIENTS_GET_ERRORS
 from farmd.findings.catalogue.health import SERVICE_DOWN
 from farmd.findings.catalogue.members import NO_LEASE, NODE_FAILED, NODE_UNREACHABLE, NODE_UNSEEN
 from farmd.findings.catalogue.traffic import FARMD_STOPPED
-from farmd.model.storydata import WHOLE_CLUSTER, StoryData
-from farmd.stories.moments import utc_ms
+from farmd.model.storydata import WHOLE_CLUSTER, StoryData, VerdictNews
 
 _NEWS_AFTER_S = {Impact.DOWN: 30.0, Impact.AT_RISK: 60.0}
 """How long a fault must last to be told. The alerts wait as long, so that a switchover or restart alarms nobody."""
@@ -89,6 +90,11 @@ class VerdictChange:
     """All that are open, the new ones first."""
     is_news: bool
     """False if other stories say it all."""
+    kind: VerdictNews = VerdictNews.FAULT
+    subjects: Sequence[str] = ()
+    """The services and lost nodes that the news is about."""
+    noticed_s: float = 0.0
+    """How long the new faults have lasted."""
 
 
 @dataclass(slots=True)
@@ -107,6 +113,8 @@ class _Sighting:
 class VerdictWatch:
     """Follows the faults over time. Times are seconds of UTC, as those of stories."""
 
+    me: str = ""
+    """The node whose clock gives the times."""
     is_settled: bool = True
     """False while a fault is about to become news, or to be over."""
     _seen: dict[FaultKey, _Sighting] = field(default_factory=dict)
@@ -152,7 +160,13 @@ class VerdictWatch:
             if fault in faults and present[fault] not in causes:
                 causes.append(present[fault])
         sentences = _sentences(diagnosis, causes, faults, over, is_worse=bool(begun) or not over)
-        return VerdictChange(record, sentences, causes, is_news=bool(begun or ended))
+        kind = VerdictNews.OVER
+        if begun:
+            is_symptom = all(fault.is_outage or fault.code in OF_A_START for fault in begun)
+            kind = VerdictNews.SYMPTOM if is_symptom else VerdictNews.FAULT
+        subjects = {fault.node if fault.code in _OF_LOST_NODES else fault.service for fault in begun or ended}
+        noticed_s = max((self._seen[fault].lasted_s for fault in begun), default=0.0)
+        return VerdictChange(record, sentences, causes, bool(begun or ended), kind, sorted(subjects - {""}), noticed_s)
 
     def _update_sightings(self, present: set[FaultKey], told: ToldFaults, now_s: float) -> None:
         """Update for how long each fault has been `present`, and forget those not in `told` that have stayed away."""
@@ -181,7 +195,7 @@ class VerdictWatch:
             seen = self._seen[fault]
             seen.has_open_story = False
             for story in stories:
-                is_recent = not story["is_over"] or utc_ms(story["at"]) / 1000 > seen.first_s - _STORY_BEFORE_S
+                is_recent = not story["is_over"] or began_ms(story, self.me) / 1000 > seen.first_s - _STORY_BEFORE_S
                 if is_recent and _is_story_about(story, fault, diagnosis):
                     covered.add(fault)
                     seen.has_open_story |= not story["is_over"]
@@ -237,14 +251,15 @@ def _news_after_s(cause: ProblemCause, diagnosis: ClusterDiagnosis) -> float:
 def _may_go_on(fault: FaultKey, diagnosis: ClusterDiagnosis) -> bool:
     """Return whether a `fault` that `diagnosis` no longer lists as a cause may only be out of sight.
 
-    That is so without a quorum, if its node gave no status, or if another cause hides it.
+    That is so without a quorum, if its node gave no status, if another cause hides it, or while its service starts.
     """
     view = diagnosis.view
     if not _has_quorum(diagnosis):
         return True
     heard = {*nodes_to_ask(view), *diagnosis.statuses}
     if fault.is_outage:
-        return fault.service in diagnosis.named(ServiceState.AT_RISK) and not heard <= diagnosis.statuses.keys()
+        is_sure = heard <= diagnosis.statuses.keys() and diagnosis.of(fault.service).nodes
+        return fault.service in diagnosis.named(ServiceState.AT_RISK) and not is_sure
     if all(member["name"] != fault.node for member in view["members"]):
         return False
     if fault.node not in (heard if fault.code in _SEEN_BY_PEERS else diagnosis.statuses):
@@ -255,7 +270,7 @@ def _may_go_on(fault: FaultKey, diagnosis: ClusterDiagnosis) -> bool:
 
 def _is_story_about(story: StoryData, fault: FaultKey, diagnosis: ClusterDiagnosis) -> bool:
     """Return whether `story` is about `fault`, so that people need no second message."""
-    if story["about"] == WHOLE_CLUSTER:
+    if story["about"] == WHOLE_CLUSTER or is_told_by_cause(story):
         return False
     if fault.is_outage:
         return fault.service in story.get("down", ()) or (story["about"] == fault.service and story["needs_help"])

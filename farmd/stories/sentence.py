@@ -11,7 +11,7 @@ from farmd.base.phrases import listed, some_of
 from farmd.compat.stories import completed_story, former_owners, waits_for_module
 from farmd.model.runtime.events import EventType, ModuleEventType
 from farmd.model.storydata import StoryData, text_of, with_sentences
-from farmd.stories.book import FORMER_OWNERS, LEAVES, LONGEST_MS, MIRROR_ENDS, UNCHECKED, UNSERVED_MS, Draft
+from farmd.stories.book import FAILURES, FORMER_OWNERS, LEAVES, LONGEST_MS, MIRROR_ENDS, UNCHECKED, UNSERVED_MS, Draft
 from farmd.stories.downtime import (
     is_noticed_late,
     left_before_asked,
@@ -53,7 +53,7 @@ class StoryText:
     needs_help: bool = False
     """Whether a person has to do something."""
     is_commanded: bool = False
-    """A person's command on another node began it."""
+    """A person's command on another node began it, or a drain."""
     present: Sentences = ()
     """The sentences that follow `lasting`, and are true only now."""
     departure: PlannedDeparture | None = None
@@ -183,12 +183,14 @@ def _module_story(draft: Draft, moments: Sequence[Moment], down: Sequence[str]) 
     broken = mirror_end(draft, draft.began_ms, moments)
     cause = _cause(own, moments) if broken is None else broken.cause
     departure = None
-    if ModuleEventType.HANDS_OVER in kinds and (left := _departure(draft, moments, {node})) and left.was_rebooted:
+    left = _departure(draft, moments, {node}) if ModuleEventType.HANDS_OVER in kinds else None
+    if left and left.was_rebooted:
         departure, cause = left, left.cause  # Its server was drained to be shut down.
     verb = next((words for kind, words in _OUTCOMES.items() if kind in kinds), "had no clients")
     moved, waited_ms = _served_elsewhere(draft, moments, {draft.module}.difference(down))
     share = next((moment for moment in reversed(own) if moment.kind == ModuleEventType.SHARE), None)
     story = StoryText(cause, (f"{subject} {verb}, because {cause}", *moved), waited_ms, departure=departure)
+    story = replace(story, is_commanded=broken is None and _is_only_drained(left, own))
     if share is not None and share.serves:
         lasted = outage(share.at_ms - draft.began_ms, is_longer=is_noticed_late(broken))
         return _ending(story, f"It was healthy again after {lasted}")
@@ -351,13 +353,19 @@ def _takeover_story(draft: Draft, moments: Sequence[Moment]) -> StoryText:
         if led_ms is not None and since_ms >= draft.began_ms:  # No farmd has reported when the last primary ended.
             since_ms, is_longer = min(since_ms, led_ms, *left_before_asked(draft, moments, owners)), True
     text = f"{draft.module} moved to {node}, because {cause}"
+    is_drained = _is_only_drained(departure, own)
     if served is None:
-        return replace(_not_served_yet(draft, cause), departure=departure)
+        return replace(_not_served_yet(draft, cause), departure=departure, is_commanded=is_drained)
     waited_ms = served.at_ms - since_ms
     is_longer |= bool(served.data.get(UNCHECKED))
     lasting = (text, f"Clients waited {outage(waited_ms, is_longer=is_longer)}")
     return StoryText(
-        cause, lasting, waited_ms, _phases(since_ms, own), is_commanded=bool(commands), departure=departure
+        cause,
+        lasting,
+        waited_ms,
+        _phases(since_ms, own),
+        is_commanded=bool(commands) or is_drained,
+        departure=departure,
     )
 
 
@@ -417,6 +425,14 @@ def _departure(draft: Draft, moments: Sequence[Moment], owners: Container[str]) 
     left = next((moment.member for moment in moments if moment.kind in LEAVES and moment.member in owners), "")
     starts = (moment.at_ms for moment in moments if (moment.node, moment.kind) == (left, "server.started"))
     return PlannedDeparture(left, any(at_ms - draft.began_ms < LONGEST_MS for at_ms in starts)) if left else None
+
+
+def _is_only_drained(departure: PlannedDeparture | None, own: Sequence[Moment]) -> bool:
+    """Return whether a module has moved for a drain, and has not failed on the way, by its events `own`."""
+    moves = (ModuleEventType.HANDS_OVER, ModuleEventType.TAKES_OVER)
+    kinds = {moment.kind for moment in own if moment.kind.startswith("module.")}.difference(moves)
+    has_failed = not kinds.isdisjoint((*FAILURES, ModuleEventType.REFUSED))
+    return departure is not None and not departure.was_rebooted and not has_failed
 
 
 def _phases(since_ms: int, own: Sequence[Moment]) -> tuple[tuple[int, str], ...]:

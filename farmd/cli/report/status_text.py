@@ -344,12 +344,20 @@ class StatusText:
         yield from filter(None, dict.fromkeys(backup_summary(module, self._ago) for module in modules))
 
     def _last_story_line(self) -> Iterator[str]:
-        """Yield one line about the latest failover that concerns the shown names, if there was any."""
-        stories = [
-            story for story in self.answer.data.get("stories", ()) if self._is_wanted(story["about"], *story["nodes"])
-        ]
-        for story in stories[-1:]:
-            yield f"{self._age(story['at'])} ago: {self.diagnosis.updated(story)['text']} (farmctl why {story['id']})"
+        """Yield one line about the cause of the latest failover that concerns the shown names, if there was any."""
+        told = [story for status in self.diagnosis.statuses.values() for story in status.get("stories", ())]
+        if not told:
+            return
+        from farmd.diagnosis.echoes import began_at, linked  # Only where something has failed over.
+
+        stories = linked(told)
+        wanted = {
+            story.get("echo_of", story["id"]) for story in stories if self._is_wanted(story["about"], *story["nodes"])
+        }
+        # No status has the stories that a command began, so their echoes have no line either.
+        for story in [story for story in stories if story["id"] in wanted][-1:]:
+            text = self.diagnosis.updated(story)["text"]
+            yield f"{self._age(began_at(story, self.answer.node))} ago: {text} (farmctl why {story['id']})"
 
 
 def _why_unknown(member: MemberData, node_status: FarmStatus | str | None) -> str:

@@ -27,6 +27,7 @@ from farmd.console.views.replicas import ReplicaPair, mirrors, progress_text, re
 from farmd.console.views.shared_paths import files_statement
 from farmd.diagnosis import NodeStanding, ServiceState, ServiceVerdict
 from farmd.diagnosis.applications import timers_of, whole_services
+from farmd.diagnosis.echoes import is_told_by_cause
 from farmd.diagnosis.serving import is_about_rule
 from farmd.findings.applications import application_facts, timer_summary
 from farmd.findings.catalogue.upload_folders import UPLOADS_DELETION_HELD
@@ -59,6 +60,8 @@ def _serving_statement(seen: Seen, health: ServiceVerdict, cells: dict[str, Slab
 
     `health` is the service's verdict, and `cells` its cells on the overview's board, by node name.
     """
+    if not health.nodes and health.state is ServiceState.AT_RISK:
+        return Statement("ready", "warn", seen.sentence(health.why))
     if not (serving := health.nodes):
         why = next((f"{name}: {cell.note or cell.word}." for name, cell in cells.items() if cell.word), "")
         return Statement(
@@ -290,17 +293,19 @@ def stories(seen: Seen, service: Service) -> list[StoryData]:
     """Return the stories (farmd's accounts of failovers) that concern `service`.
 
     For a service that shares its clients among all nodes, stories that are about no module, as of a lost node, count
-    too.
+    too. An echo gives way to its cause, unless it tells how this service moved.
     """
     modules = seen.module_names()
     is_farm = bool(seen.rules(service.name)) and (
         service.kind is ServiceKind.RULES or service.name in seen.farm_modules
     )
-    return [
-        failover
-        for failover in seen.stories
-        if failover["about"] == service.name or (is_farm and failover["about"] not in modules)
-    ]
+    told = {failover["id"]: failover for failover in seen.stories}
+    shown = {}
+    for failover in told.values():
+        if failover["about"] == service.name or (is_farm and failover["about"] not in modules):
+            cause = told.get(failover["echo_of"], failover) if is_told_by_cause(failover) else failover
+            shown[cause["id"]] = cause
+    return list(shown.values())
 
 
 def takeovers(seen: Seen, service: Service) -> list[dict[str, Any]]:

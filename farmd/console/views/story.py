@@ -104,7 +104,8 @@ def budget(parts: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
 def report(story: Mapping[str, Any]) -> str:
     """Format `story` as plain text for a report or a mail: its time, summary, timeline and phases."""
     at = datetime.fromisoformat(story["at"]).astimezone()
-    lines = [f"{at:%Y-%m-%d %H:%M:%S %Z}", story["text"], ""]
+    lines = [f"{at:%Y-%m-%d %H:%M:%S %Z}", story["text"]]
+    lines += [*(f"Then: {echo['text']}" for echo in story.get("echoes", ())), ""]
     lines += [f"{row['at_ms']:>7} ms  {row['who']} {row['what']}".rstrip() for row in story["rows"]]
     if story["budget"]:
         lines += ["", f"{say('story.budget')}:"]

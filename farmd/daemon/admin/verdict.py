@@ -30,15 +30,23 @@ from farmd.daemon.runtime.routes import ApiRoute, NoBody
 from farmd.daemon.runtime.state_file import StateFile
 from farmd.diagnosis import ClusterDiagnosis, ServiceState, diagnose, nodes_to_ask
 from farmd.findings.catalogue.api import WRONG_TYPE
+from farmd.findings.catalogue.health import SERVICE_DOWN
+from farmd.findings.catalogue.planned import SERVICE_STARTING
+from farmd.findings.catalogue.traffic import MODULE_UNSERVED
 from farmd.findings.catalogue.unasked import NODE_UNASKED
 from farmd.model.answers import CauseData, ClusterVerdict, FarmStatus, Operation
 from farmd.model.cluster.nodes import Role
+from farmd.model.gaps import PLANNED_S
 from farmd.stories.changes import ToldFaults, VerdictWatch
 
 _CALM_S = 2.0
 """Pause before each step: a failover goes first, and a burst of events causes only one step."""
 _UNHEALTHY_S, _HEALTHY_S = 20.0, 60.0
 """Seconds between two rounds of the reporter, unless it is woken, or a change is about to be told."""
+_STARTING_S = 4.0
+"""The same while a service is starting: nothing wakes the reporter when that has lasted too long."""
+_DOUBT_S = 10.0
+"""By then the reporter has asked all nodes about a service that this node misses."""
 _VALID_S = 150.0
 """A verdict that no reporter has renewed for this time is dropped."""
 _ANSWER_S = 2.0
@@ -78,12 +86,13 @@ class VerdictKeeper(Controller):
         self._stories = stories
         self._file = StateFile.of_type(ToldFaults, config.state_dir / "told.json", ToldFaults())
         self._told = self._file.read()
-        self._watch = VerdictWatch()
+        self._watch = VerdictWatch(self._me)
         self._verdict: ClusterVerdict | None = None
         self._valid_until_s = -inf
         self._own_signs: object = None
         self._next_round_s = -inf
         self._is_asked = False
+        self._missed_since_s: dict[str, float] = {}
 
     def on_event(self, kind: str, data: Mapping[str, Any]) -> None:
         """Wake this controller on any event but a request for a vote or for traffic: it may change
@@ -109,6 +118,7 @@ class VerdictKeeper(Controller):
 
         A problem that the node sees itself counts at once.
         """
+        status = self._without_doubtful_outages(status)
         if (cluster := self._cached_verdict()) is None:
             return status
         services = {service["name"]: service for service in status["verdicts"]}
@@ -121,6 +131,38 @@ class VerdictKeeper(Controller):
             return {**status, "verdicts": verdicts}
         return {**status, "verdicts": verdicts, "healthy": False, "unhealthy_because": cluster["unhealthy_because"]}
 
+    def _without_doubtful_outages(self, status: FarmStatus) -> FarmStatus:
+        """Return this node's `status`, with a service at risk and not down while another node may be starting it.
+
+        A node sees that nobody has the clients of a database. Only the reporter can ask the others why.
+        """
+        now_s = time.monotonic()
+        down = {service["name"] for service in status["verdicts"] if service["state"] == ServiceState.DOWN}
+        movable = {module["name"] for module in status.get("modules", ()) if module["mode"] != "farm"}
+        missed = down & movable.union(status.get("pairs", ()))
+        self._missed_since_s = {name: self._missed_since_s.get(name, now_s) for name in missed}
+        if not (missed and status["lease"]["valid"] and nodes_to_ask(status)):
+            return status
+        cluster = self._cached_verdict()
+        starting = {service["name"] for service in cluster["verdicts"] if _is_starting(service)} if cluster else set()
+        doubtful = set()
+        for name, since_s in self._missed_since_s.items():
+            if now_s - since_s < _DOUBT_S + (PLANNED_S if name in starting else 0):
+                doubtful.add(name)
+        verdicts = [
+            {**service, "state": ServiceState.AT_RISK} if service["name"] in doubtful else service
+            for service in status["verdicts"]
+        ]
+        reasons = [
+            MODULE_UNSERVED(module=reason["module"], servers=["its nodes"]).as_problem()
+            if SERVICE_DOWN.matches(reason) and reason["module"] in doubtful
+            else reason
+            for reason in status["unhealthy_because"]
+        ]
+        for reason in reasons:
+            reason.pop("values", None)
+        return {**status, "verdicts": verdicts, "unhealthy_because": reasons}
+
     async def step(self) -> StepResult:
         """Have the cluster's verdict renewed if this node's status has changed, a peer asks, or a renewal is due.
 
@@ -128,17 +170,19 @@ class VerdictKeeper(Controller):
         and notifies people; otherwise it wakes the reporter.
         """
         status = await self._own_status()
+        self._without_doubtful_outages(status)  # The doubt begins and ends also while nobody asks.
         fingerprint = _verdict_fingerprint(status)
         is_due = self._is_asked or time.monotonic() >= self._next_round_s
         if is_due or fingerprint != self._own_signs or (_clients_fail(status) and self._is_healthy()):
             self._is_asked, self._own_signs = False, None  # It stays due if the reporter does not answer.
             if await self._wake_reporter(status):
-                self._watch = VerdictWatch()
+                self._watch = VerdictWatch(self._me)
                 self._next_round_s = time.monotonic() + _VALID_S
             else:
                 await self._publish_verdict(await diagnose_cluster(self._nodes, status))
             self._own_signs = fingerprint
-        return StepResult(again_s=None if self._watch.is_settled else to_next(1.0))
+        is_soon = not self._watch.is_settled or self._next_round_s < time.monotonic() + _STARTING_S
+        return StepResult(again_s=to_next(1.0) if is_soon else None)
 
     async def _wake_reporter(self, status: FarmStatus) -> bool:
         """Ask the reporter, the node that makes the cluster's verdict, to renew it now, and return True.
@@ -180,6 +224,8 @@ class VerdictKeeper(Controller):
         others = [node for node, status in diagnosis.statuses.items() if node != self._me and "verdict" in status]
         await asyncio.gather(*(self._send_verdict(node, body) for node in others))
         pause_s = _HEALTHY_S if diagnosis.is_healthy else _UNHEALTHY_S
+        if any(map(_is_starting, verdict["verdicts"])):
+            pause_s = _STARTING_S
         self._next_round_s = time.monotonic() + (pause_s if self._watch.is_settled else 0)
 
     async def _send_verdict(self, node: str, body: Mapping[str, Any]) -> None:
@@ -206,8 +252,10 @@ class VerdictKeeper(Controller):
         return self._verdict is None or self._verdict["healthy"]
 
     async def _show(self) -> ClusterVerdict:
-        """Return the cluster's latest verdict, or this node's own if no reporter has sent one lately."""
-        return self._cached_verdict() or _verdict_data(diagnose(await self._own_status()), self._me)
+        """Return the cluster's latest verdict, or a new one if no reporter has sent one lately."""
+        if (verdict := self._cached_verdict()) is not None:
+            return verdict
+        return _verdict_data(await diagnose_cluster(self._nodes, await self._own_status()), self._me)
 
     async def _take(self, body: ReportedVerdict) -> Operation:
         """Accept the reporter's verdict, and its record of the faults that people were notified of."""
@@ -226,6 +274,10 @@ class VerdictKeeper(Controller):
         self._is_asked = True
         self.wake()
         return Operation(accepted=True, text="the cluster is judged soon")
+
+
+def _is_starting(service: Mapping[str, Any]) -> bool:
+    return service.get("code") == SERVICE_STARTING.code
 
 
 def _verdict_fingerprint(status: FarmStatus) -> object:

@@ -45,7 +45,9 @@ class Node:
         monkeypatch.setattr(stories, "send", lambda _, __, story: self.sent.append(story["text"]) or ())
         self.controller = self.new_controller()
 
-    async def status_of(self, node, *_, **__):
+    async def status_of(self, node, _, path, **__):
+        if path.startswith("/v1/testimony") and node in self.peers.call_all.return_value:
+            return self.peers.call_all.return_value[node]
         if node not in self.statuses:
             raise FarmError(node, "it does not answer", "")
         return SimpleNamespace(data=self.statuses[node])

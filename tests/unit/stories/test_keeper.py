@@ -4,7 +4,7 @@
 import json
 from functools import partial
 from types import SimpleNamespace
-from unittest.mock import MagicMock
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
@@ -43,7 +43,7 @@ class Keepers:
         (self.folder / node).mkdir(exist_ok=True)
         own = {"members": members, "me": members[NODES.index(node)], "state_dir": self.folder / node}
         config = SimpleNamespace(**own, rules=(), modules=(), farm="shop", notify=Notify(mail=("ops@example.com",)))
-        nodes = SimpleNamespace(call=self.call)
+        nodes = SimpleNamespace(call=self.call, call_all=AsyncMock(return_value={}))
         teller = stories.Stories(config, MagicMock(events=SimpleNamespace(last_id=0)), nodes)
         self.keepers[node] = verdict.VerdictKeeper(config, partial(self.status, node), nodes, teller)
 
@@ -64,7 +64,7 @@ class Keepers:
             raise FarmError(node, "it does not answer", "")
         if path == "/v1/status":
             return SimpleNamespace(data=json.loads(json.dumps(await self.status(node))))
-        if node not in self.keepers:
+        if node not in self.keepers or path.startswith("/v1/testimony"):
             raise NO_SUCH_PATH.error(method=method, path=path)
         (route,) = (route for route in self.keepers[node].routes if route.path == path)
         given = [route.body(**json.loads(json.dumps(body)))] if route.body else []
