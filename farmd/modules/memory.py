@@ -82,6 +82,7 @@ class MemoryFile:
         self._folder = folder
         self._complain = complain
         self._disk = PatientWriter()
+        self._is_unsaved = False
 
     @property
     def is_of_this_boot(self) -> bool:
@@ -120,9 +121,8 @@ class MemoryFile:
             since=since,
             ran_in=boot_id() if machine.runs else previous.ran_in,
         )
-        if replace(now, loops=previous.loops) != previous or len(now.loops) != len(
-            previous.loops
-        ):  # The ages grow by themselves.
+        has_changed = replace(now, loops=previous.loops) != previous  # The ages grow by themselves.
+        if has_changed or len(now.loops) != len(previous.loops) or self._is_unsaved:
             self.write(now)
 
     def note_displaced(self) -> None:
@@ -134,8 +134,11 @@ class MemoryFile:
         """Save `now` as the module's state. If the file cannot be written, complain, and keep the state in memory."""
         try:
             self._disk.do(lambda: save(self._folder, now))
-        except FarmError as error:
-            self._complain(str(error))
+            self._is_unsaved = False
+        except (FarmError, OSError) as error:  # OSError: no descriptor to read the old file.
+            if not self._is_unsaved:
+                self._complain(str(error))
+            self._is_unsaved = True
         self.now = now
 
     def close(self) -> None:
