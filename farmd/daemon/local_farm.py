@@ -42,6 +42,7 @@ from farmd.daemon.modules import routes as module_routes
 from farmd.daemon.modules.applications import ApplicationUnits
 from farmd.daemon.modules.everywhere import ModuleEverywhere
 from farmd.daemon.modules.fence import ApplicationFence
+from farmd.daemon.modules.gaps import ModuleGaps
 from farmd.daemon.modules.giving_back import ServicesGivenBack
 from farmd.daemon.modules.libvirt_guests import LibvirtGuests
 from farmd.daemon.modules.manager import ModuleManager
@@ -181,6 +182,7 @@ class LocalFarm:
         )
         self._modules.routes = module_routes.paths(self._modules, config, nodes)
         daemon.add(self._modules)
+        daemon.add(ModuleGaps(config.run_dir, self._modules.supervisors))
         rolling = None
         daemon.add(self._modules.timers)
         if config.me.role is Role.NODE:

@@ -20,6 +20,7 @@ from farmd.findings.catalogue.health import NO_TAKEOVER, NODE_UNAVAILABLE, SERVI
 from farmd.findings.catalogue.members import NO_SPARE_VOTE, NO_TIEBREAKER, ONE_VOTER
 from farmd.findings.catalogue.mirrors import VOTER_IS_NEW
 from farmd.findings.catalogue.modules import NO_AUTOMATIC_FAILOVER, STANDBY_TEST_FAILED
+from farmd.findings.catalogue.planned import SERVICE_STARTING
 from farmd.findings.catalogue.sync import SYNC_LOCAL_CHANGE
 from farmd.findings.catalogue.traffic import ROLL_UNDER_WAY
 
@@ -85,6 +86,8 @@ class HealthJudge:
         self._errors = [error for error in errors if not error.problem.get("is_data_risk")]
         self._data_risks = [error for error in errors if error.problem.get("is_data_risk")]
         self._not_serving = without_repeats(not_serving)
+        starting = (problem for problem in problems if problem.is_a(SERVICE_STARTING))
+        self._starting = {problem.subject.services[0]: problem for problem in starting}
         # A takeover may need the vote of a new voter.
         lacking_votes = (problem for problem in problems if problem.is_a(NO_SPARE_VOTE, VOTER_IS_NEW))
         self._risks = [*single_replicas(cluster), *lacking_votes]
@@ -97,7 +100,9 @@ class HealthJudge:
         has_outage = any(error.reach for error in self._errors)
         reasons = self._errors if has_outage else self._not_serving or self._errors or self._risks
         down = [service for service in self._cluster.unserved if not service.is_stopped]
+        down = [service for service in down if service.name not in self._starting]
         whole = [ObservedFinding.of(SERVICE_DOWN(group=service.name, ports=service.dead_ports)) for service in down]
+        whole += self._starting.values()
         whole += (error for error in self._errors if error.is_a(SERVICE_STOPPED))
         covered = {reason.subject.services for reason in whole if self._cluster.is_complete}
         parts = (NODE_UNAVAILABLE, SERVICE_STOPPED)
@@ -115,6 +120,8 @@ class HealthJudge:
         faults.sort(key=lambda fault: not fault.subject.services)
         has_fault = any(map(_may_hinder_takeover, faults))
         if_fails = fates(service, self._cluster.view, self.needed_voters, has_fault=has_fault)
+        if service.name in self._starting:
+            return ServiceState.AT_RISK, self._starting[service.name], if_fails
         if not service.nodes:
             return ServiceState.DOWN, next(iter(faults), None), if_fails
         faults += (risk for risk in (*self._data_risks, *self._warnings) if self._affects(risk, service))

@@ -11,6 +11,7 @@ from typing import Any, NotRequired, TypedDict
 
 from farmd.model.envelope import API_VERSION, Envelope  # noqa: F401 - programs import these from here
 from farmd.model.explanation import Explanation, PlanesData, ProofData  # noqa: F401
+from farmd.model.gaps import GapData
 from farmd.model.measured.proxy import ProxyData
 from farmd.model.reach import ReachData
 from farmd.model.refusals import LimitData
@@ -668,6 +669,7 @@ class FarmStatus(TypedDict):
     modules: NotRequired[list[ModuleData]]
     """On the answering node. `pairs` has the two nodes of each module of mode mirror, wherever it runs."""
     pairs: NotRequired[dict[str, list[str]]]
+    gaps: NotRequired[list[GapData]]
     voter_change: NotRequired[ProblemData]
     """Only while the voters in force are not those of farm.toml. After some seconds it is in `problems`, too."""
     config_hash: NotRequired[str]

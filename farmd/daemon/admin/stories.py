@@ -9,7 +9,6 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict
-from itertools import islice
 from pathlib import Path
 from typing import Any, cast
 from urllib.parse import quote
@@ -27,7 +26,7 @@ from farmd.daemon.runtime.context import DaemonContext
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, ControllerStatus, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute, NoBody, Query
-from farmd.diagnosis import ClusterDiagnosis, Impact, ServiceState, diagnose, nodes_to_ask
+from farmd.diagnosis import ClusterDiagnosis, Impact, ServiceState, diagnose, echoes, nodes_to_ask
 from farmd.findings.catalogue.admin import (
     NO_SUCH_STORY,
     NOTIFICATION_FAILED,
@@ -41,9 +40,20 @@ from farmd.host.processes import up_since_ms
 from farmd.model.answers import EventData, FarmStatus, Operation, TestimonyData
 from farmd.model.plans import ChangePlan, PlanStep
 from farmd.model.runtime.events import EventType, MirrorEventType, ModuleEventType
-from farmd.model.storydata import WHOLE_CLUSTER, BudgetPart, StoryData, StoryList, StoryRow, text_of, with_sentences
+from farmd.model.storydata import (
+    WHOLE_CLUSTER,
+    BudgetPart,
+    StoryData,
+    StoryEcho,
+    StoryFacts,
+    StoryList,
+    StoryRow,
+    text_of,
+    with_sentences,
+)
 from farmd.stories.book import BEFORE_MS, LEAVES, LONGEST_MS, QUIET_MS, Draft, StoryBook, has_gone_again
 from farmd.stories.changes import VerdictChange, open_faults
+from farmd.stories.facts import facts_of, plain_facts
 from farmd.stories.moments import FarmNames, Moment, moments_of, utc_ms, utc_of_ms
 from farmd.stories.notice import goes_to_root, mail_for_root, send
 from farmd.stories.sentence import after_start, codes_of, compose, news
@@ -60,7 +70,8 @@ _MOST_EVENTS = 1000
 _KEPT = 200
 """How many stories the state folder keeps."""
 _SHOWN = 5
-"""How many stories `status` shows."""
+"""How many stories `status` shows, and how many echoes."""
+_WRONG_CLOCK_MS = 2_000
 
 
 class Stories(Controller):
@@ -91,6 +102,10 @@ class Stories(Controller):
         self._unfinished = self._folder / "unfinished"
         self._after = daemon.events.last_id
         self._book = StoryBook(config.me.name)
+        self._clocks: dict[str, int] = {}
+        """By how many milliseconds each other node's clock was ahead of this one's, when it last answered."""
+        self._silent_s: dict[str, float] = {}
+        """When each node has last failed to answer for a story. The same story does not wait for it twice."""
         self._unsent = ""
         """Why the last notification could not be sent; "" if it was sent."""
         self._unsent_change: StoryData | None = None
@@ -148,11 +163,18 @@ class Stories(Controller):
     async def show(self) -> ControllerStatus:
         """Return this node's newest stories for the status, and a finding if the last notification failed.
 
-        Stories that a command began are left out, so that many planned moves do not hide a failure.
+        Stories that a command began are left out, and echoes are counted apart, so that neither hides a failure.
         """
         findings = [NOTIFICATION_FAILED(cause=self._unsent)] if self._unsent else []
-        unplanned = islice((story for story in self._newest_first() if not story["ordered"]), _SHOWN)
-        return ControllerStatus([_without_timeline(story) for story in unplanned][::-1], findings=findings)
+        shown, counts = [], {True: 0, False: 0}
+        for story in (story for story in self._newest_first() if not story["ordered"]):
+            is_echo = "echo_of" in story
+            counts[is_echo] += 1
+            if counts[is_echo] <= _SHOWN:
+                shown.append(_without_timeline(story))
+            if counts[False] == _SHOWN:
+                break
+        return ControllerStatus(shown[::-1], findings=findings)
 
     # -- writing ----------------------------------------------------------------------------------------------------
 
@@ -193,9 +215,13 @@ class Stories(Controller):
             was_rebooted=False,
         )
         story = with_sentences(story, change.sentences)
+        await self._testimonies(_now_ms(), _now_ms())  # For the clocks.
+        story["facts"] = plain_facts(change.kind, self._clocks)
+        story["facts"]["subjects"], story["facts"]["noticed_ms"] = list(change.subjects), round(1000 * change.noticed_s)
+        story, stories = await self._among_all(story)
         self._daemon.emit(EventType.VERDICT_CHANGED, story["text"], data | {"story": story["id"]})
         await asyncio.to_thread(self._save_story, story)
-        self._unsent_change, self._send_again_ms = story, 0
+        self._unsent_change, self._send_again_ms = echoes.as_message(story, stories), 0
         await self.send_pending_verdict()
 
     async def send_pending_verdict(self) -> None:
@@ -210,24 +236,67 @@ class Stories(Controller):
         """Compose the story of `draft` from all nodes' events and save it, then notify people of what is new in it.
 
         Nobody is notified of a story that a command began, or of one about this node that another node tells too.
+        An echo is told with its cause.
         """
         story = await self._compose(draft)
         await asyncio.to_thread(self._save_story, story)
-        update = None if story["ordered"] else news(draft, story)
-        if update is None or (
-            story["about"] == self._config.me.name and story not in await self._with_peer_stories([story])
-        ):
+        if story["ordered"]:
             return
+        story, stories = await self._among_all(story)
+        if "echo_of" in story:
+            await asyncio.to_thread(self._save_story, story)
+        is_known_better = all(other["id"] != story["id"] for other in stories)
+        if is_known_better or (echoes.is_told_by_cause(story) and not draft.known):
+            return
+        if (update := news(draft, story)) is None:
+            return
+        if update is story:
+            update = echoes.as_message(story, stories)
         self._daemon.emit("story.told", update["text"], {"story": story["id"]})
         if await self._send(update):
             draft.known = tuple(story["sentences"])
 
+    async def _among_all(self, story: StoryData) -> tuple[StoryData, list[StoryData]]:
+        """Return `story` with its cause, if it is an echo, and the linked stories of all nodes."""
+        own = [other for other in await self._own_stories() if other["id"] != story["id"]]
+        stories = await self._with_peer_stories([*own, story])
+        return next((other for other in stories if other["id"] == story["id"]), story), stories
+
+    async def _own_stories(self) -> list[StoryData]:
+        """Return this node's stored stories, and those that go on."""
+        drafts = self._book.drafts
+        health = await self._current_diagnosis(ask=False) if drafts else None
+        ongoing = {draft.ident: await self._narrate(draft, health, ask=False) for draft in drafts}
+        stored = await asyncio.to_thread(self._stored_stories)
+        return [*(story for story in stored if story["id"] not in ongoing), *ongoing.values()]
+
     async def _with_peer_stories(self, own: list[StoryData]) -> list[StoryData]:
-        """Return this node's stories `own` together with those of the other nodes, without duplicate accounts."""
+        """Return this node's stories `own` and those of the other nodes, linked, and without duplicate accounts."""
         answers = await self._ask_others("/v1/stories?here=1")
-        return without_duplicate_accounts(
-            [*own, *(story for answer in answers.values() for story in answer["stories"])]
-        )
+        stories = [*own, *(story for answer in answers.values() for story in answer.get("stories", ()))]
+        return await asyncio.to_thread(lambda: echoes.linked(without_duplicate_accounts(stories)))
+
+    async def _testimonies(self, since_ms: int, until_ms: int) -> dict[str, TestimonyData]:
+        """Ask the other nodes for their events between two times of this node's clock, and note their clocks."""
+
+        async def ask(node: str, ahead_ms: int) -> TestimonyData:
+            path = f"/v1/testimony?since={max(since_ms + ahead_ms, 0)}&until={until_ms + ahead_ms}"
+            asked_ms = _now_ms()
+            testimony = cast(TestimonyData, (await self._nodes.call(node, "GET", path, within_s=_ANSWER_S)).data)
+            self._clocks[node] = int(testimony["now_ms"]) - (asked_ms + _now_ms()) // 2
+            return testimony
+
+        async def testimony_of(node: str) -> TestimonyData | None:
+            with suppress(FarmError, LookupError, TypeError, ValueError):
+                testimony = await ask(node, 0)
+                is_wrong = abs(self._clocks[node]) > _WRONG_CLOCK_MS  # It has then sent the events of another time.
+                return await ask(node, self._clocks[node]) if is_wrong else testimony
+            self._silent_s[node] = asyncio.get_running_loop().time()
+            return None
+
+        others = [member.name for member in self._config.members if member.name != self._config.me.name]
+        answers = zip(others, await asyncio.gather(*map(testimony_of, others)), strict=True)
+        return {node: testimony for node, testimony in answers if testimony is not None}
 
     async def _gather_moments(self, draft: Draft, *, ask: bool) -> tuple[list[Moment], set[str]]:
         """Collect what the nodes did during the unfinished story `draft`; without `ask`, only what this node did.
@@ -237,11 +306,11 @@ class Stories(Controller):
         since_ms, until_ms = draft.began_ms - BEFORE_MS, _now_ms()
         me = self._config.me.name
         moments = moments_of(me, self._events_between(since_ms, until_ms), self._names)
-        answers = await self._ask_others(f"/v1/testimony?since={since_ms}&until={until_ms}") if ask else {}
+        answers = await self._testimonies(since_ms, until_ms) if ask else {}
         starts = {me: up_since_ms()}
         for node, testimony in answers.items():
             with suppress(LookupError, TypeError, ValueError):  # The node has another version: leave it out.
-                ahead_ms = int(testimony["now_ms"]) - (until_ms + _now_ms()) // 2
+                ahead_ms = self._clocks[node]
                 moments += moments_of(node, testimony["events"], self._names, ahead_ms)
                 starts[node] = int(testimony["up_since_ms"]) - ahead_ms
         for node, at_ms in starts.items():
@@ -293,9 +362,16 @@ class Stories(Controller):
 
         Without `ask`, no other node is asked. A story that replaces an `earlier` one keeps the verdict of that time.
         """
+        health = None if earlier else await self._current_diagnosis(ask=ask)
+        return await self._narrate(draft, health, ask=ask, earlier=earlier)
+
+    async def _narrate(
+        self, draft: Draft, health: ClusterDiagnosis | None, *, ask: bool, earlier: StoryData | None = None
+    ) -> StoryData:
+        """Do the work of `_compose`, with the diagnosis `health` if there is one."""
         down, verdict_text = (earlier.get("down", []), earlier.get("verdict", "")) if earlier else ([], "")
         faults = earlier.get("faults", []) if earlier else []
-        if health := None if earlier else await self._current_diagnosis(ask=ask):
+        if health:
             down = health.named(ServiceState.DOWN)
             verdict_text = _describe_verdict(health)
             faults = [f"{cause.text}. {cause.remedy}" for cause in open_faults(health)]
@@ -329,9 +405,32 @@ class Stories(Controller):
             codes=codes_of(draft, moments),
             departed="" if narrative.departure is None else narrative.departure.node,
             was_rebooted=narrative.departure is not None and narrative.departure.was_rebooted,
+            facts=self._facts(draft, moments, down, earlier),
         )
+        if earlier and "echo_of" in earlier:
+            story["echo_of"] = earlier["echo_of"]
         story = with_sentences(story, narrative.lasting, narrative.present)
         return health.updated(story) if health and draft.is_over else story
+
+    def _facts(
+        self, draft: Draft, moments: Sequence[Moment], down: Sequence[str], earlier: StoryData | None
+    ) -> StoryFacts:
+        """Return what links the story `draft` to others. `down` are the services that nobody served."""
+        backends = {
+            module.name for module in self._config.modules if module.pair or (module.has_one_owner and module.vips)
+        }
+        booted_ms = up_since_ms()
+        events = self._events_between(draft.began_ms - LONGEST_MS, _now_ms())
+        # A clock may have been set since the story was first written.
+        clocks = self._clocks | (earlier["facts"]["clocks"] if earlier and "facts" in earlier else {})
+        return facts_of(
+            draft,
+            moments,
+            moments_of(self._config.me.name, events, self._names),
+            clocks,
+            backends.intersection([draft.module] if draft.module else down),
+            booted_ms if 0 <= draft.began_ms - booted_ms < _BOOT_MS else None,
+        )
 
     async def _revise_stories(self, node: str = "", mirror: str = "") -> None:
         """Rewrite the stored stories that lack the news that the node `node` is back, or `mirror` is in sync again.
@@ -344,7 +443,11 @@ class Stories(Controller):
             began_ms = utc_ms(story["at"])
             is_new = _now_ms() - began_ms < LONGEST_MS
             is_repaired = story["about"] == mirror and story["needs_help"] and story["is_over"]
-            if node in story["silent"] or (is_new and (is_repaired or _awaits_return(story, node))):
+            if (
+                node in story["silent"]
+                or _ends_by_return(story, node)
+                or (is_new and (is_repaired or _awaits_return(story, node)))
+            ):
                 if has_gone_again(moment for moment in moves if moment.at_ms + moment.late_ms >= began_ms):
                     continue  # A server knows only its last start, and that may belong to a later story.
                 module = "" if _is_about_nodes(story) else story["about"]
@@ -381,9 +484,11 @@ class Stories(Controller):
 
     async def _ask_others(self, path: str) -> dict[str, Mapping[str, Any]]:
         """Send a GET request for `path` to the other nodes, and return the data of those that answer, by name."""
-        answers = await self._nodes.call_all("GET", path, within_s=_ANSWER_S)
-        me = self._config.me.name
-        return {name: answer.data for name, answer in answers.items() if isinstance(answer, Answer) and name != me}
+        now_s = asyncio.get_running_loop().time()
+        skipped = {self._config.me.name, *(node for node, at_s in self._silent_s.items() if now_s - at_s < _ANSWER_S)}
+        others = [member.id for member in self._config.members if member.name not in skipped]
+        answers = await self._nodes.call_all("GET", path, within_s=_ANSWER_S, only=others)
+        return {name: answer.data for name, answer in answers.items() if isinstance(answer, Answer)}
 
     # -- keeping ----------------------------------------------------------------------------------------------------
 
@@ -432,24 +537,32 @@ class Stories(Controller):
     async def _list(self, request: Request) -> StoryList:
         """Return the stories of all nodes, without their timelines. With `?here=1`, only this node's stories."""
         query = Query(request, {"here"})
-        ongoing = {draft.ident: await self._compose(draft, ask=False) for draft in self._book.drafts}
-        stories = [*(story for story in self._stored_stories() if story["id"] not in ongoing), *ongoing.values()]
+        stories = sorted(await self._own_stories(), key=lambda story: story["at"])
         if not query.number("here", int, 0):
             stories = await self._with_present_verdict(await self._with_peer_stories(stories))
-        return StoryList(stories=[_without_timeline(story) for story in sorted(stories, key=lambda story: story["at"])])
+        return StoryList(stories=[_without_timeline(story) for story in stories])
 
     async def _show(self, story: str) -> StoryData:
-        """Return one story with its timeline, asking the node that wrote it if this node does not have it."""
+        """Return one story with its timeline and its echoes, asking the node that wrote it if this is another."""
         for draft in self._book.drafts:
             if draft.ident == story:
-                return await self._compose(draft)
+                return await self._with_echoes(await self._compose(draft))
         for stored in self._newest_first():
             if stored["id"] == story:
-                return (await self._with_present_verdict([stored]))[0]
+                return await self._with_echoes((await self._with_present_verdict([stored]))[0])
         author = story.rpartition("-")[0]
         if author in self._nodes.others:
-            return cast(StoryData, (await self._nodes.call(author, "GET", f"/v1/stories/{quote(story)}")).data)
+            answer = await self._nodes.call(author, "GET", f"/v1/stories/{quote(story)}", within_s=4 * _ANSWER_S)
+            return cast(StoryData, answer.data)
         raise NO_SUCH_STORY.error(story=story)
+
+    async def _with_echoes(self, story: StoryData) -> StoryData:
+        story, stories = await self._among_all(story)
+        followed = [
+            StoryEcho(id=echo["id"], at_ms=echoes.after_ms(echo, story), text=echo["text"])
+            for echo in await self._with_present_verdict(echoes.echoes_of(story["id"], stories))
+        ]
+        return {**story, "echoes": followed} if followed else story
 
     async def _testify(self, request: Request) -> TestimonyData:
         """Return this node's clock, boot time and events between `since` and `until`, for another node's story."""
@@ -538,6 +651,12 @@ def _awaits_return(story: StoryData, node: str) -> bool:
     return bool(node) and story["departed"] == node and not story["was_rebooted"]
 
 
+def _ends_by_return(story: StoryData, node: str) -> bool:
+    """Return whether `story` tells that `node` was lost, and does not yet know when it was back."""
+    is_open = "facts" in story and story["facts"]["lasted_ms"] is None
+    return is_open and story["facts"]["kind"] == EventType.MEMBER_FAILED and node in story["nodes"]
+
+
 def _is_about_nodes(story: StoryData) -> bool:
     """Return whether `story` is about nodes, and not about a module."""
     return story["about"] == ", ".join(story["nodes"])
@@ -561,7 +680,7 @@ def without_duplicate_accounts(stories: Sequence[StoryData]) -> list[StoryData]:
             _is_about_nodes(other)
             and author in other["nodes"]
             and author != other["id"].rpartition("-")[0]
-            and abs(utc_ms(story["at"]) - utc_ms(other["at"])) < BEFORE_MS
+            and abs(echoes.after_ms(story, other)) < BEFORE_MS
             for other in stories
         )
 
