@@ -135,9 +135,11 @@ class Wording:
             text = f"{some_of(reporters)} {'say' if reporters[1:] else 'says'}: {text}"
         if len(reporters) == 1 < self._node_count and step:
             from farmd.findings.catalogue.libvirt_guests import STANDBY_CANNOT_RUN_GUEST  # Only with a problem.
+            from farmd.findings.catalogue.spares import NEW_STANDBY_HELD, NEW_STANDBY_PLANNED, NO_SPARE
 
-            # These two remedies are for the other server, too. That of a module may name its node, yet not be for it.
+            # These remedies are for another server, too. That of a module may name its node, yet not be for it.
             says_where = first.is_a(SPLIT_BRAIN, STANDBY_CANNOT_RUN_GUEST)
+            says_where |= first.is_a(NEW_STANDBY_PLANNED, NEW_STANDBY_HELD, NO_SPARE)
             says_where |= reporters[0] in step and "module" not in first.problem
             step = step if says_where else f"On {reporters[0]}: {step}"
         return _worded(text, step, [first, *alike])
