@@ -8,8 +8,10 @@ The process `unlink` turns the links to the upload folders after `--` into plain
 
 from __future__ import annotations
 
+import errno
 import os
 import signal
+import subprocess
 import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -20,7 +22,7 @@ from farmd.apps.places import CONFINED_MARK
 from farmd.apps.upload_links import link_uploads, unlink_uploads
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.config.app.reader import load_app
-from farmd.config.app.values import PREPARE, WEB, AppConfig
+from farmd.config.app.values import PREPARE, WEB, AppConfig, Worker
 from farmd.config.upload_folders import application_uploads
 
 UNLINK = "unlink"
@@ -63,6 +65,16 @@ def write_health_file(app: AppConfig, path: Path) -> None:
     draft.replace(path)
 
 
+def start_health_check(worker: Worker, note_file: Path, environment: Mapping[str, str]) -> None:
+    """Have the `health` command of `worker`, which this process is about to become, run from now on. Raises OSError."""
+    note_file.unlink(missing_ok=True)
+    if worker.health:
+        argv = [sys.executable, "-I", "-m", "farmd.apps.worker_health", str(note_file), str(os.getpid())]
+        argv += [str(worker.health_timeout_s), worker.health]
+        if subprocess.run(argv, env=environment, start_new_session=True, check=False).returncode:
+            raise ChildProcessError(errno.ECHILD, "the health check does not start")
+
+
 def main(words: Sequence[str]) -> str | None:
     """Replace this process by the one that the arguments `words` name. Return the error's text if that fails."""
     name, port, process, *arguments = words
@@ -86,6 +98,9 @@ def main(words: Sequence[str]) -> str | None:
             environment.setdefault("PYTHONPYCACHEPREFIX", str(layout.home(name) / ".cache/pycache"))
             if process != PREPARE:
                 confine(app, layout.folder(name))
+        for worker in app.workers:
+            if worker.process == process and (note_file := layout.worker_health_file(layout.unit(name, process))):
+                start_health_check(worker, note_file, environment)
         for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores these, and the command would inherit that.
             signal.signal(number, signal.SIG_DFL)
         os.execvpe(argv[0], argv, environment)

@@ -84,6 +84,13 @@ def health_file(name: str) -> Path:
     return Path("/run", f"{UNIT_PREFIX}{name}", "health")
 
 
+def worker_health_file(unit_name: str) -> Path | None:
+    """Return the file with the results of the `health` command of the unit `unit_name`; None if that is no worker."""
+    template, _, process = unit_name.partition("@")
+    is_worker = template.startswith(UNIT_PREFIX) and process.startswith("worker-")
+    return Path("/run", template, f"{process}.health") if is_worker else None
+
+
 def prepared_mark(name: str) -> Path:
     """Return the file that exists once `prepare` has succeeded for a release on this node."""
     return top_folder(name) / "prepared"

@@ -27,6 +27,7 @@ from farmd.checks.script import CommandCheck, ScriptCheck
 from farmd.checks.service import ServiceCheck
 from farmd.checks.stack import ContainersCheck, stack_needs
 from farmd.checks.tcp import DatabaseProbe, TcpCheck, TlsCheck
+from farmd.checks.working import WorkingServiceCheck
 from farmd.config.farm.values import THIS_NODE
 from farmd.config.module.proxying import LOOPBACK_HOSTS
 from farmd.config.module.values import TLS, CheckKind, ModuleCheck
@@ -59,6 +60,13 @@ async def poll_once(check: ModuleCheck, around: CheckContext) -> str:
             return await build(check, around).poll()
     except TimeoutError:
         raise CheckFailed(f"{subject_of(check)} does not answer within {check.timeout_s:g} s") from None
+
+
+def _service(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
+    """Build the probe for a `service` check."""
+    if around.is_frozen_by_farmd is None:
+        return ServiceCheck(check.target)
+    return WorkingServiceCheck(check.target, around.is_frozen_by_farmd)
 
 
 def _tcp(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
@@ -100,7 +108,7 @@ _MAKERS: dict[CheckKind, Callable[[ModuleCheck, CheckContext], ModuleProbe]] = {
     CheckKind.PROCESS: lambda check, _: ProcessCheck(
         check.target, check.argument_pattern(), check.at_least, check.at_most
     ),
-    CheckKind.SERVICE: lambda check, _: ServiceCheck(check.target),
+    CheckKind.SERVICE: _service,
     CheckKind.TCP: _tcp,
     CheckKind.HTTP: _http,
     CheckKind.PING: lambda check, _: PingCheck(ip_address(check.target)),

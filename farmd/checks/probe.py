@@ -41,6 +41,10 @@ class Recovering(ComingBack):
     """A database recovers its data. That counts as no failure however long it takes: a restart would begin it anew."""
 
 
+class StillStarting(CheckFailed):
+    """Not healthy yet, but within the time that the check itself gives a start. That counts neither way."""
+
+
 class CheckNotRun(RuntimeError):
     """The check has not looked at its subject, so the result is unknown. Its text says why."""
 
@@ -92,3 +96,5 @@ class CheckContext:
     """A host -> the address at which this node serves it: the node's own, if a balancer outside has that VIP."""
     from_afar: bool = False
     """The application runs on another server, so the check connects over the network, as a client does."""
+    is_frozen_by_farmd: Callable[[], bool] | None = None
+    """If set, a service that anybody else has frozen fails its check."""

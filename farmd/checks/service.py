@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from contextlib import suppress
 from math import inf
 
@@ -62,7 +63,7 @@ class ServiceCheck(ModuleProbe):
         Raises CheckFailed if it does not, and the subclass ComingBack while it is starting or stopping. If systemd does
         not answer, the check passes while the known main process lives; if none is known, it raises CheckNotRun.
         """
-        lives = bool(self._pid and processes.find(self._pid))
+        lives = self._lives()
         is_calm, self._is_calm = self._is_calm and lives, False
         unit: systemd.UnitState | None = None
         try:
@@ -72,7 +73,7 @@ class ServiceCheck(ModuleProbe):
                     return f"{self._unit} runs as process {self._pid}"
                 unit = await systemd.show(self._unit)
         except (FarmError, TimeoutError) as error:
-            if lives and processes.find(self._pid):  # systemd is being upgraded, say. That says nothing about the unit.
+            if lives and self._lives():  # systemd is being upgraded, say. That says nothing about the unit.
                 return f"{self._unit} runs as process {self._pid}"
             if (
                 not self._pid and systemd.present()
@@ -95,6 +96,13 @@ class ServiceCheck(ModuleProbe):
         self._last_good = unit
         self._is_calm = not unit.daemons
         return f"{self._unit} runs{f' as process {unit.main_pid}' if unit.main_pid else ''}"
+
+    def _lives(self) -> bool:
+        """Return whether the known main process lives, also if farmd can open no file."""
+        try:
+            return bool(self._pid and processes.find(self._pid))
+        except OSError:
+            return os.path.exists(f"/proc/{self._pid}")
 
     def expire(self) -> None:
         """Have the next poll ask systemd about this very unit."""

@@ -12,7 +12,15 @@ from dataclasses import dataclass
 
 from farmd.base.lack import is_lack
 from farmd.base.waiting import to_next
-from farmd.checks.probe import CheckFailed, CheckNotRun, CheckSymptom, ComingBack, ModuleProbe, Recovering
+from farmd.checks.probe import (
+    CheckFailed,
+    CheckNotRun,
+    CheckSymptom,
+    ComingBack,
+    ModuleProbe,
+    Recovering,
+    StillStarting,
+)
 from farmd.model.runtime.resources import ResourceState
 from farmd.model.runtime.transitions import BEGIN, Transitions
 
@@ -146,6 +154,7 @@ class CheckWatch:
         self.is_stale = False
         """No poll has begun and ended since `recheck`."""
         self._is_recovering = False
+        self._is_starting = False
         self._is_hurried = False
         self._askers: list[asyncio.Future[bool]] = []
         self._pausing: asyncio.Timeout | None = None
@@ -214,6 +223,7 @@ class CheckWatch:
             elif not patient_until:
                 patient_until = loop.time() + _PATIENCE_S
             starts = self.state is ResourceState.INIT and loop.time() - began_s < self._pace.first_s
+            starts = starts or self._is_starting
             if loop.time() >= patient_until and (self.good or not starts):
                 self._steady.add(self.good)
             if before != (self.good, self.state, self.symptom):
@@ -245,7 +255,7 @@ class CheckWatch:
         """
         now_s = asyncio.get_running_loop().time
         while True:
-            began_s = now_s()
+            began_s, self._is_starting = now_s(), False
             try:
                 async with asyncio.timeout(None if self._check.keeps_time else self._pace.timeout_s):
                     message = await self._check.poll()
@@ -265,6 +275,7 @@ class CheckWatch:
                         error = CheckFailed(f"the check itself failed: {type(error).__name__}: {error}")
                     self._symptoms.append(error.symptom)
                     self._is_recovering = isinstance(error, Recovering)
+                    self._is_starting = isinstance(error, StillStarting)
                     return False, str(error), isinstance(error, ComingBack)
                 self.not_run = "farmd lacks file descriptors, memory or processes"
             self.text = f"farmd cannot run the check: {self.not_run}"

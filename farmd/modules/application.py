@@ -19,8 +19,10 @@ from farmd.config.module.folder import load_any
 from farmd.config.module.values import ModuleConfig, ModuleMode
 from farmd.findings.catalogue.files import WORKS_OUTSIDE_MIRROR
 from farmd.host import cgroups, datafolders, shell, systemd
+from farmd.host.unit_groups import UnitGroups
 from farmd.libvirt.node_files import load_state
 from farmd.modules import catalogue
+from farmd.modules.decisions import worker_checks
 from farmd.modules.machine import RUNNING, ScriptCall, Transition, WaitReason
 from farmd.modules.ocf.application import ApplicationAgents
 from farmd.modules.scripts import ScriptRunner
@@ -63,6 +65,8 @@ class ApplicationRunner:
         self._scripts = scripts
         self._emit = emit
         self._databases = {unit for unit in config.services if catalogue.is_database(unit)}
+        self._workers = {check.target for check in worker_checks(config)}
+        self._groups = UnitGroups()
         self._stopping: tuple[float, str] | None = None
         """When the running stop of a service began, and what to report about it."""
         self.is_stopping = False
@@ -122,6 +126,30 @@ class ApplicationRunner:
             await self._scripts.group.kill()
         await asyncio.gather(*(systemd.kill(unit) for unit in self._config.own_units), return_exceptions=True)
 
+    async def end_unhealthy(self, unit: str) -> None:
+        """Stop the unhealthy service `unit` alone, and kill it if that fails or takes long. Raises FarmError."""
+        try:
+            with suppress(FarmError):
+                await systemd.stop(unit, _ILL_S)
+        except (OSError, RuntimeError) as error:
+            if not is_lack(error):
+                raise
+        await self._kill_service(unit)
+
+    async def _kill_service(self, unit: str) -> None:
+        """Kill what is left of the service `unit`, also if this node cannot start a process. Raises FarmError.
+
+        Otherwise the stop would count as done, and another node would start a single instance beside this one.
+        """
+        if unit in self._workers:  # systemctl itself may be killed for want of memory, which would pass unnoticed.
+            await self._groups.kill(unit)
+        try:
+            await systemd.kill(unit)
+        except (FarmError, OSError, RuntimeError) as error:
+            if not is_lack(error):
+                raise
+            await self._groups.kill(unit)
+
     async def write_unit_overrides(self) -> None:
         """Write the systemd drop-ins with the module's settings for its services. Raises FarmError."""
         after = ""
@@ -135,7 +163,17 @@ class ApplicationRunner:
         """Start the module's services that do not run yet. If a service does not start, its check reports that."""
         for unit in self._config.services:
             with suppress(FarmError):
-                await systemd.start(unit)
+                await self.start_service(unit)
+
+    async def start_service(self, unit: str) -> None:
+        """Start the service `unit` alone. Raises FarmError."""
+        await systemd.start(unit)  # No time limit but the unit's own: a recovery may take hours.
+        self._groups.note(unit)
+
+    def adopt_services(self) -> None:
+        """Note where the services run that an earlier farmd has started."""
+        for unit in self._config.services:
+            self._groups.note(unit)
 
     def emergency_stop_script(self) -> str:
         """Return a shell script that stops the application, for use when farmd no longer runs."""
@@ -170,23 +208,30 @@ class ApplicationRunner:
         """
         services = [unit for unit in self._config.services if not only or unit in only]
         if call.name == _START:
-            if self._before_start is not None and len(services) == len(self._config.services):
+            if self._before_start is not None and (self._config.application or services == [*self._config.services]):
                 await self._before_start()
             if not only and (failure := await self._agents.start()):
                 return failure
             for unit in services:
-                await systemd.start(unit)  # No time limit but the unit's own: a recovery may take hours.
+                try:
+                    await self.start_service(unit)
+                except FarmError as error:
+                    if unit not in self._workers or is_lack(error):  # A worker's check reports its failure.
+                        raise
             await self._require_mirrored_workdir()
         failure = await self._run_script(call, row, only)
         if call.name == _STOP:
             for unit in reversed(services):
                 if call.force:
-                    await systemd.kill(unit)
+                    await self._kill_service(unit)
                 else:
                     self.is_stopping = True
                     try:
                         with suppress(TimedOut):  # The second stop, by force, kills the service.
                             await self._stop_service(unit, ill=ill)
+                    except (FarmError, OSError, RuntimeError) as error:
+                        if not is_lack(error):
+                            raise
                     finally:
                         self.is_stopping = False
             if call.force and (killed_count := await self._scripts.group.kill()):

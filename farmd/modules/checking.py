@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Collection
+from dataclasses import replace
 from functools import partial
 from urllib.parse import urlsplit
 
@@ -15,10 +16,10 @@ from farmd.checks.percentage import PercentageCheck
 from farmd.checks.probe import BrokenCheck, CheckContext, CheckSymptom
 from farmd.checks.watch import CheckWatch, PollPace, WasHeld, never_held
 from farmd.config.module.review import build_fault
-from farmd.config.module.values import CheckKind, CheckPhase, ModuleAction, ModuleCheck, ModuleConfig
+from farmd.config.module.values import CheckKind, CheckPhase, ModuleAction, ModuleCheck, ModuleConfig, ModuleMode
 from farmd.host.cgroups import ControlGroup
 from farmd.model.runtime.resources import ResourceState
-from farmd.modules.decisions import ANSWERS
+from farmd.modules.decisions import ANSWERS, worker_checks
 from farmd.modules.machine import ModuleMachine, ModuleState
 from farmd.modules.ocf.calls import OcfCalls
 from farmd.modules.outside import DaemonCalls
@@ -55,6 +56,9 @@ class ModuleChecks:
         self._group, self._on_news, self._agents = group, on_news, agents
         self.untried = untried
         self._was_held = was_held
+        self.of_workers = worker_checks(config)
+        self.is_frozen_by_farmd: Callable[[], bool] = lambda: False
+        """Set by a single instance, which freezes its job while its node has no lease."""
         self._watches: dict[str, tuple[ModuleCheck, CheckWatch | LoopingScript]] = {}
         self._states_from_scripts: dict[str, ResourceState] = {}
         """Resources that scripts set themselves."""
@@ -77,6 +81,12 @@ class ModuleChecks:
             watch.stop()
         self._watches.clear()
         self._percentages.clear()
+
+    def renew(self, check: ModuleCheck) -> None:
+        """Forget what `check` has seen, because its service was started again. Does nothing if it does not run."""
+        if check.resource in self._watches:
+            self._watches[check.resource][1].stop()
+            self._watches[check.resource] = check, self._start_watch(check, 1)
 
     def set_resource_state(self, name: str, state: ResourceState) -> None:
         """Record the `state` that a script reports for the resource `name`.
@@ -174,7 +184,7 @@ class ModuleChecks:
                 watch.recheck()
 
     def deciding(self) -> list[str]:
-        """Return the resource names of the checks that decide whether this node gets clients, running or not.
+        """Return the resource names of the checks that say whether the application is healthy, running or not.
 
         Those are the checks of the running application that have an action, except new ones that have never passed.
         """
@@ -219,19 +229,21 @@ class ModuleChecks:
         self._on_news()
 
     def _deciding_watches(self) -> list[CheckWatch | LoopingScript]:
-        """Return the watches of the running checks that decide about clients."""
-        return [self._watches[name][1] for name in self.deciding() if name in self._watches]
+        """Return the watches of the running checks that decide about clients. A worker has none."""
+        running = (self._watches[name] for name in self.deciding() if name in self._watches)
+        return [watch for check, watch in running if check not in self.of_workers]
 
-    def follow(self, machine: ModuleMachine, *, is_new: bool) -> None:
+    def follow(self, machine: ModuleMachine, *, is_new: bool, workers_run: bool = False) -> None:
         """Start the checks that belong to the module's current state, and stop the others.
 
-        `is_new` says that this farmd has started the application, so its first good answer may take a while.
+        `is_new` says that this farmd has started the application, so its first good answer may take a while. Workers
+        are watched if `workers_run`, also while the web process restarts.
         """
         before = machine.state is not ModuleState.STOP or machine.busy is not None
         phases = {CheckPhase.BEFORE: before, CheckPhase.RUNNING: machine.serves}
         watched_before = set(self._watches)
         for check in self._config.checks:
-            name, wanted = check.resource, phases[check.phase]
+            name, wanted = check.resource, workers_run if check in self.of_workers else phases[check.phase]
             if wanted and name not in self._watches:
                 self._watches[name] = check, self._start_watch(check, machine.patience if is_new else 0)
             elif not wanted and name in self._watches:
@@ -281,6 +293,10 @@ class ModuleChecks:
             return LoopingScript(argv, group, environment, self._on_check_result, first_s, was_held)
         daemon = self._outside
         context = CheckContext(self._config.scripts, environment, daemon.module_state, group, daemon.reached)
+        if check.target in self._config.services and (
+            self._config.application or self._config.mode is ModuleMode.LIGHT
+        ):
+            context = replace(context, is_frozen_by_farmd=self.is_frozen_by_farmd)
         if self._agents is not None and check.kind is CheckKind.OCF:
             check, probe = self._agents.monitor(check)
         else:

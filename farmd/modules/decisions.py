@@ -3,12 +3,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
+from farmd.apps import layout
+from farmd.config.app.values import WEB
 from farmd.config.module.check_kinds import CHECK_SYNTAX
 from farmd.config.module.failover_rules import Comparison, Expression, FailoverRule, matches, parse_rules, resources_of
-from farmd.config.module.values import CheckKind, ModuleAction, ModuleCheck, ModuleConfig
+from farmd.config.module.values import CheckKind, ModuleAction, ModuleCheck, ModuleConfig, service_checks
 from farmd.model.runtime.resources import ResourceState
 
 Resources = Mapping[str, ResourceState]
@@ -66,6 +68,14 @@ class Due:
         return {}
 
 
+def worker_checks(config: ModuleConfig) -> tuple[ModuleCheck, ...]:
+    """Return the checks of the module's workers. They move no clients; only `farmd.modules.workers` acts on them."""
+    if config.application is None:
+        return ()
+    prefix = layout.unit(config.application.name, "worker-")
+    return service_checks(unit for unit in config.services if unit.startswith(prefix))
+
+
 def failover_rules(config: ModuleConfig) -> tuple[FailoverRule, ...]:
     """Return the module's own failover rules, then a default rule for each check that has an action.
 
@@ -76,7 +86,9 @@ def failover_rules(config: ModuleConfig) -> tuple[FailoverRule, ...]:
         return own
     taken = {rule.label for rule in own}
     weighted = {check.kind for check in config.checks if check.weight}
-    defaults = [_default_rule(check, weighted) for check in config.checks if check.action is not ModuleAction.NONE]
+    workers = worker_checks(config)
+    acting = (check for check in config.checks if check.action is not ModuleAction.NONE and check not in workers)
+    defaults = [_default_rule(check, weighted) for check in acting]
     return (*own, *dict.fromkeys(rule for rule in defaults if rule.label not in taken))
 
 
@@ -107,6 +119,22 @@ def is_about_answers(due: Due, checks: Sequence[ModuleCheck]) -> bool:
     """Return whether a restart is due only because the running application answers badly or not at all."""
     asked = {check.resource for check in checks if check.kind in ANSWERS}
     return due.action in (ModuleAction.RESTART, ModuleAction.STOPSTART, ModuleAction.SWAP) and due.resources <= asked
+
+
+def services_to_restart(config: ModuleConfig, resources: Collection[str]) -> tuple[str, ...]:
+    """Return the services that a restart is limited to if `resources` have caused it; empty means all.
+
+    In an application those are the units that have failed, and never a worker. In other modules a service may stand on
+    those before it.
+    """
+    checks = [check for check in config.checks if check.resource in resources]
+    if config.application is None:
+        return next((check.services for check in checks), ())
+    workers = {check.target for check in worker_checks(config)}
+    failed = {layout.unit(check.application, WEB) if check.application else check.target for check in checks}
+    is_known = failed and failed <= set(config.services)
+    services = tuple(unit for unit in config.services if (unit in failed if is_known else unit not in workers))
+    return () if services == config.services else services
 
 
 def evaluate(rules: tuple[FailoverRule, ...], resources: Resources) -> list[RuleVerdict]:

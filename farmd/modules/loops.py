@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Counts what a module did because of failures, so that it does not restart forever. Pure."""
+"""Counts what a module did because of failures, so that it moves or pauses when restarts do not help. Pure."""
 
 from __future__ import annotations
 

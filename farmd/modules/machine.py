@@ -13,7 +13,9 @@ from enum import StrEnum
 
 from farmd.config.module.values import ModuleAction, ModuleMode
 from farmd.model.runtime.events import ModuleEventType
+from farmd.modules import retries
 from farmd.modules.loops import LoopCounter
+from farmd.modules.retries import GrowingGap, RetryStreak, rest_s
 
 
 class ModuleState(StrEnum):
@@ -124,8 +126,8 @@ TRANSITIONS: tuple[Transition, ...] = (
 """Every step that a module can take; `make diagrams` draws it."""
 
 _TABLE = {(row.source, row.target, row.action): row for row in TRANSITIONS}
-MOST_REST_S = 60.0
-"""The longest pause before an application that fails again and again is restarted."""
+_QUIET_TRIES = 3
+"""After more failures in a row, the tries are one lasting problem, and no longer news of their own."""
 RUNNING = (ModuleState.UP, ModuleState.ALONE, ModuleState.PRIM)
 """States in which the application runs."""
 
@@ -167,7 +169,13 @@ class ModuleMachine:
     Times are seconds of any one clock. Methods return the commands to carry out, in order.
     """
 
-    def __init__(self, mode: ModuleMode, loops: LoopCounter) -> None:
+    def __init__(self, mode: ModuleMode, loops: LoopCounter, *, gives_up: bool, pauses_in_place: bool = False) -> None:
+        """Create the machine of a stopped module.
+
+        If it `gives_up`, failures beyond the limit of `loops` stop it until a person starts it. Otherwise they only
+        make it move or pause. If it `pauses_in_place`, the pause before a restart stops nothing: workers go on.
+        """
+        self._gives_up, self._pauses_in_place = gives_up, pauses_in_place
         self._running_state, self._is_farm = _RUNS[mode], mode is ModuleMode.FARM
         self.loops = loops
         self.state = ModuleState.STOP
@@ -191,8 +199,14 @@ class ModuleMachine:
         this node does not give the application up, but starts it again and again."""
         self.rests_for = ""
         """Why the application starts only after a pause; "" if there is no pause."""
+        self.lacks_means = False
+        """The last start has failed because farmd lacked a process, a descriptor or memory."""
         self._in_vain = 0
         """How often the application has failed since it was last healthy."""
+        self.streak = RetryStreak()
+        self._is_retrying = False
+        self._last_resorts = GrowingGap(60.0, 900.0)
+        """Paces what follows when restarts have not helped: moves, or more restarts of an application that runs."""
         self.has_failed_too_often = False
         """Whether too many failures are the cause of `failure`."""
         self._due = ModuleAction.NONE
@@ -207,6 +221,20 @@ class ModuleMachine:
     def gave_up(self) -> bool:
         """Whether the module was stopped because it failed too often, and nobody has started it since."""
         return not self.wanted and bool(self.failure) and self.has_failed_too_often
+
+    @property
+    def makes_way(self) -> bool:
+        """Whether the module was stopped because it failed too often, and is started again after a pause."""
+        return self.gave_up and not self._gives_up
+
+    def unsteady_for_s(self, now_s: float) -> float:
+        """Return how long an application that was tried again and again must still run well; 0 if it is mended."""
+        return self.streak.mended_in_s(now_s) if self._is_retrying and self.wanted and self.allowed else 0.0
+
+    def would_restart_ill(self, now_s: float) -> bool:
+        """Return whether an application that runs and answers badly would be restarted now, and not left running."""
+        is_due = self.streak.is_forgiven(now_s) or not self._last_resorts.left_s(now_s)
+        return not self.loops.is_used_up(now_s) or (is_due and not self._gives_up)
 
     @property
     def serves(self) -> bool:
@@ -241,7 +269,7 @@ class ModuleMachine:
             return []
         if at_once:
             self.loops.reset()
-        self.allowed, self._in_vain = allowed, 0
+        self.allowed, self._in_vain, self._is_retrying = allowed, 0, False
         if allowed or self._running_state is not ModuleState.ALONE:  # Mode light: the pause lets another node try.
             self.rests_for = ""
         return self._advance()
@@ -272,9 +300,10 @@ class ModuleMachine:
         self._schedule_action(action)
         return self._advance()
 
-    def mark_healthy(self) -> None:
+    def mark_healthy(self, now_s: float) -> None:
         """Record that the application has passed every check, which ends its run of failures."""
         self.loops.record_recovery()
+        self.streak.mark_well(now_s)
         self.left_ill, self._in_vain = False, 0
 
     def set_others_can_run(self, *, can: bool) -> list[ModuleCommand]:
@@ -287,14 +316,18 @@ class ModuleMachine:
         if can and not before:
             if self._is_farm:  # The fault may be over on all nodes, so the failures counted so far say little.
                 self.loops.reset()
-            return self.rested()
+            self.rests_for = ""
+            return self._advance()
         return self.start() if self._is_farm and not can and self.gave_up else []
 
     def rested(self) -> list[ModuleCommand]:
         """End the pause that a `Rest` command began, and return the commands that start the
         application again, if any.
         """
-        self.rests_for = ""
+        if self.makes_way:
+            self.loops.reset()
+            self.wanted, self.failure, self._in_vain = True, "", 0
+        self.rests_for, self.left_ill = "", self.left_ill and self._gives_up
         return self._advance()
 
     def fail(
@@ -309,8 +342,9 @@ class ModuleMachine:
     ) -> list[ModuleCommand]:
         """Handle a failure with `cause` by the recovery `action`, and return the commands to carry out.
 
-        After too many such actions the module is stopped for good, unless `others_can` is False. Repeated failures may
-        add a pause before the restart. Does nothing if the module is not wanted.
+        After too many such actions the module is stopped, so that another node runs it, unless `others_can` is False.
+        Only a machine that `gives_up` stays so. Repeated failures add a pause before the restart. Does nothing if the
+        module is not wanted.
 
         `may_stay_ill`: the application runs and gives bad answers. Then too many actions leave it running: the cause
         may be a database, and the application recovers with it. `starts`: the application did not even start.
@@ -322,26 +356,72 @@ class ModuleMachine:
             return self._advance()  # The application is being stopped anyway.
         if action is ModuleAction.STOP:
             return [*self._give_up(ModuleEventType.STOPPED, f"stopped: {cause}", cause), *self._advance()]
-        # `wait` is not counted: its cause passes by itself, and four broken cables in a day must not need a person.
-        is_counted = action is not ModuleAction.WAIT
-        if is_counted and not self.loops.allow(now_s) and (may_stay_ill or self.others_can):
-            if may_stay_ill:
-                self.left_ill = True
-                text = f"is left running {self.loops.too_many}: {cause}"
-                return [Report(ModuleEventType.LEFT_ILL, text, cause)]
-            text = f"stopped for good {self.loops.too_many}: {cause}"
-            return [*self._give_up(ModuleEventType.GAVE_UP, text, cause), *self._advance()]
+        if action is ModuleAction.WAIT:
+            # It is not counted: its cause passes by itself, and four broken cables in a day must not need a person.
+            return self._recover(action, cause)
+        self._count_failure(cause, now_s)
+        is_too_often = not self.loops.allow(now_s)
+        if is_too_often and may_stay_ill:
+            return self._restart_or_leave_ill(action, cause, now_s)
+        if is_too_often and self.others_can and (commands := self._stop_for_others(cause, now_s)):
+            return commands
+        # Pause first: memory or a late disk may be there soon. Other nodes serve the clients, or no node can.
+        earlier = self._in_vain if not self.others_can or (self._is_farm and starts) else 0
+        if is_too_often:
+            earlier = max(earlier, self.streak.count - 1)
+        self._in_vain = min(self._in_vain + 1, 10)
+        return self._recover(action, cause, rest_s(earlier) if earlier and not has_turn else None)
+
+    def _count_failure(self, cause: str, now_s: float) -> None:
+        self.streak.add(cause, now_s)
+        self.lacks_means = False
+        if self.streak.count == 1:
+            self._last_resorts.reset()
+            self._is_retrying = False
+
+    def _recover(self, action: ModuleAction, cause: str, pause_s: float | None = None) -> list[ModuleCommand]:
+        """Return the commands that carry out `action` for `cause`, with `pause_s` before the application starts."""
         rest: list[ModuleCommand] = []
-        if is_counted and self._in_vain and not has_turn and (not self.others_can or (self._is_farm and starts)):
-            # Pause first: memory or a late disk may be there soon. Other nodes serve the clients, or no node can.
-            rest = [Rest(min(2.0**self._in_vain, MOST_REST_S))]
+        if pause_s is not None:
+            rest = [Rest(pause_s)]
             where = "" if self.others_can else "no other node can run it, so "
             self.rests_for = f"{where}it is tried again and again: {cause}"
-            action = ModuleAction.STOPSTART
-        self._in_vain = min(self._in_vain + is_counted, 10)
+            self._is_retrying = self.streak.count > _QUIET_TRIES
+            if not (self._pauses_in_place and action is ModuleAction.RESTART):
+                action = ModuleAction.STOPSTART
         self._schedule_action(action)
         kind = ModuleEventType.HANDS_OVER if action is ModuleAction.SWAP else f"module.{action}"
         return [Report(kind, f"{_VERBS[action]}: {cause}", cause), *rest, *self._advance()]
+
+    def _restart_or_leave_ill(self, action: ModuleAction, cause: str, now_s: float) -> list[ModuleCommand]:
+        """Return the commands for an application that runs and answers badly, when its restarts are used up.
+
+        It mostly recovers by itself, so the pauses between further restarts are long.
+        """
+        if self.would_restart_ill(now_s):
+            self._last_resorts.take(now_s)
+            return self._recover(action, cause)
+        self.left_ill = True
+        report = Report(ModuleEventType.LEFT_ILL, f"is left running {self.loops.too_many}: {cause}", cause)
+        if self._gives_up:
+            return [report]
+        self._is_retrying = True
+        return [report, Rest(self._last_resorts.left_s(now_s))]
+
+    def _stop_for_others(self, cause: str, now_s: float) -> list[ModuleCommand]:
+        """Return the commands that stop a module whose restarts are used up; none if it should be tried here again.
+
+        A module that fails on all its nodes thus moves more and more seldom, while its owner goes on trying.
+        """
+        if self._gives_up:
+            text = f"stopped for good {self.loops.too_many}: {cause}"
+            return [*self._give_up(ModuleEventType.GAVE_UP, text, cause), *self._advance()]
+        if self._is_farm or self._last_resorts.left_s(now_s):
+            return []
+        self._last_resorts.take(now_s)
+        self._is_retrying = False
+        text = f"makes way for another node {self.loops.too_many}: {cause}"
+        return [*self._give_up(ModuleEventType.GAVE_UP, text, cause), *self._advance()]
 
     def update_wait_cause(self, waits_for: str, now_s: float, *, unsure: bool) -> list[ModuleCommand]:
         """Record in `waits_for` why failover rules make the application wait ("" if they do not), and return the
@@ -372,25 +452,21 @@ class ModuleMachine:
         self.readiness = Readiness.READY if row.target in RUNNING else Readiness.NOT_READY
         if failure and row.target in RUNNING and self.wanted:
             self.readiness = Readiness.NOT_READY
+            action = ModuleAction.RESTART if self._pauses_in_place else ModuleAction.STOPSTART
             if is_lack and self.allowed:
-                return self._retry_after_shortage(failure)
-            return self.fail(ModuleAction.STOPSTART, failure, now_s, starts=True)
+                self._count_failure(failure, now_s)
+                self.lacks_means, self._in_vain = True, min(self._in_vain + 1, 10)
+                return self._recover(action, failure, rest_s(self._in_vain))
+            return self.fail(action, failure, now_s, starts=True)
+        if row.target is ModuleState.STOP and self.makes_way:  # Only now can another node take the module.
+            return [Rest(retries.MOST_REST_S), *self._advance()]
         return self._advance()
-
-    def _retry_after_shortage(self, lack: str) -> list[ModuleCommand]:
-        """Return the commands that stop a failed start, and try again after a growing pause.
-
-        The start failed because farmd lacked a process, a descriptor or memory; `lack` is that error's text.
-        """
-        self._in_vain = min(self._in_vain + 1, 10)
-        self.rests_for = f"it is tried again and again: {lack}"
-        self._schedule_action(ModuleAction.STOPSTART)
-        report = Report(ModuleEventType.STOPSTART, f"{_VERBS[ModuleAction.STOPSTART]}: {lack}", lack)
-        return [report, Rest(min(2.0**self._in_vain, MOST_REST_S)), *self._advance()]
 
     def _reset_failures(self) -> None:
         """Forget the application's earlier failures and end any pause, as after an operator's command."""
         self.loops.reset()
+        self._last_resorts.reset()
+        self.streak, self._is_retrying = RetryStreak(), False
         self.left_ill, self.rests_for, self._in_vain = False, "", 0
 
     def _give_up(self, kind: str, text: str, cause: str) -> list[ModuleCommand]:
@@ -428,6 +504,9 @@ class ModuleMachine:
             return self._begin_transition(ModuleState.STOP, "stop")
         if self.waits_for or self._due is ModuleAction.WAIT or not self.allowed:
             return self._begin_transition(ModuleState.STOP, "stopwait")
+        if self.rests_for and self._due is ModuleAction.RESTART and self._pauses_in_place:
+            self.readiness = Readiness.NOT_READY
+            return []
         due, self._due = self._due, ModuleAction.NONE
         if due is ModuleAction.RESTART:
             return self._begin_transition(self.state, "restart")

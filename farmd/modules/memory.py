@@ -112,11 +112,11 @@ class MemoryFile:
         now = replace(
             previous,
             boot=boot_id(),
-            wanted=machine.wanted,
+            wanted=machine.wanted or machine.makes_way,
             settled=machine.busy is None and machine.state in RUNNING,
             rests=machine.busy is None and machine.state not in RUNNING,
             loops=tuple(map(round, machine.loops.ages_s(time.monotonic()))),
-            trouble=machine.failure,
+            trouble="" if machine.makes_way else machine.failure,
             services=services,
             since=since,
             ran_in=boot_id() if machine.runs else previous.ran_in,

@@ -28,20 +28,22 @@ async def restart_unit(unit: str, supervisors: Sequence[ModuleSupervisor]) -> bo
     A start or stop of those modules that is under way ends first. Return False if none of them runs on this node, or
     still does: a single instance may have moved to another. Raises FarmError if the service does not start.
     """
+    for supervisor in supervisors:
+        supervisor.end_pause()  # The new files may mend it.
     begun_by_s = time.monotonic() + _BEGIN_S
     while not all(_is_at_rest(supervisor, begun_by_s) for supervisor in supervisors):  # noqa: ASYNC110
         await asyncio.sleep(_POLL_S)
-    if not _any_runs(supervisors):
+    if not _any_runs(unit, supervisors):
         return False
     with ExitStack() as planned:
         for supervisor in supervisors:
-            planned.enter_context(supervisor.planned_restart())
+            planned.enter_context(supervisor.planned_restart(unit))
         try:
             await systemd.restart(unit)
         except FarmError:
-            if _any_runs(supervisors):  # Else the module's stop has replaced systemd's job.
+            if _any_runs(unit, supervisors):  # Else the module's stop has replaced systemd's job.
                 raise
-    return _any_runs(supervisors)
+    return _any_runs(unit, supervisors)
 
 
 def _is_at_rest(supervisor: ModuleSupervisor, begun_by_s: float) -> bool:
@@ -49,6 +51,6 @@ def _is_at_rest(supervisor: ModuleSupervisor, begun_by_s: float) -> bool:
     return supervisor.machine.busy is None and (supervisor.has_begun or time.monotonic() > begun_by_s)
 
 
-def _any_runs(supervisors: Sequence[ModuleSupervisor]) -> bool:
-    """Return whether the application of one of `supervisors` runs on this node."""
-    return any(supervisor.machine.serves for supervisor in supervisors)
+def _any_runs(unit: str, supervisors: Sequence[ModuleSupervisor]) -> bool:
+    """Return whether one of `supervisors` runs its application, or else its worker `unit`, on this node."""
+    return any(supervisor.machine.serves or supervisor.workers.runs(unit) for supervisor in supervisors)

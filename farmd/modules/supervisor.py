@@ -10,12 +10,13 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Iterator, Mapping, Set
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import replace
+from math import ceil, inf
 from pathlib import Path
 
 from farmd.base.clock import utc_text
-from farmd.base.errors import Refused
+from farmd.base.errors import FarmError, Refused
 from farmd.base.lack import is_lack
 from farmd.base.phrases import state_word
 from farmd.base.waiting import is_set_within
@@ -23,6 +24,8 @@ from farmd.checks.probe import CheckSymptom
 from farmd.compat.sentences import has_failed_too_often
 from farmd.config.module.values import BootPolicy, CheckKind, ModuleAction, ModuleConfig, ModuleMode
 from farmd.findings.catalogue.operations import CHECKS_DO_NOT_ACT, STOPPED_MODULE_NOT_RESTARTED
+from farmd.findings.catalogue.retries import MODULE_ON_TRIAL
+from farmd.findings.finding import Finding
 from farmd.host.cgroups import ControlGroup
 from farmd.model.libvirt_needs import GUEST_CHECK
 from farmd.model.runtime.events import ModuleEventType
@@ -30,7 +33,7 @@ from farmd.model.runtime.resources import ResourceState
 from farmd.modules import memory
 from farmd.modules.application import ApplicationRunner
 from farmd.modules.checking import ModuleChecks
-from farmd.modules.decisions import Due, decide, failover_rules, is_about_answers
+from farmd.modules.decisions import Due, decide, failover_rules, is_about_answers, services_to_restart
 from farmd.modules.loops import LoopCounter
 from farmd.modules.machine import (
     RUNNING,
@@ -47,9 +50,11 @@ from farmd.modules.ocf.application import ApplicationAgents
 from farmd.modules.ocf.calls import OcfCalls
 from farmd.modules.outside import DaemonCalls
 from farmd.modules.placement import Placement
+from farmd.modules.retries import rest_s
 from farmd.modules.scripts import ScriptRunner
 from farmd.modules.standby import StandbyScripts
 from farmd.modules.untried import UntriedChecks
+from farmd.modules.workers import WorkerCalls, WorkerKeeper, outlook
 
 _REST_S = 0.15
 """The pause before farmd stops an application that may have clients.
@@ -121,7 +126,13 @@ class ModuleSupervisor:
         self._rules = failover_rules(config)
         loops = LoopCounter(config.guard.max_loop, config.guard.loop_interval_s)
         loops.restore(list(self._file.now.loops), time.monotonic())
-        self.machine = ModuleMachine(config.mode, loops)
+        has_web_and_workers = bool(self.checks.of_workers and services_to_restart(config, ()))
+        self.machine = ModuleMachine(config.mode, loops, gives_up=config.gives_up, pauses_in_place=has_web_and_workers)
+        runner = self._application
+        worker_calls = WorkerCalls(
+            outside.emit, runner.end_unhealthy, runner.start_service, self._may_start, self._count_worker
+        )
+        self.workers = WorkerKeeper(config, self.checks, worker_calls)
         self.machine.failure = self._file.now.trouble
         self.machine.has_failed_too_often = has_failed_too_often(self._file.now.trouble)
         self._work: asyncio.Task[None] | None = None
@@ -133,8 +144,15 @@ class ModuleSupervisor:
         self._was_killed = False
         """`allow` has killed the application, and not allowed it since. A second kill would hit its stop scripts."""
         self._rest: asyncio.TimerHandle | None = None
+        self._rest_ends_s = 0.0
         self._only: tuple[str, ...] = ()
         """The services that the next restart is about; empty: all services."""
+        self._restarting: tuple[str, ...] = ()
+        """`_only` of the running transition."""
+        self._steadying: asyncio.TimerHandle | None = None
+        self._owes_state = False
+        """An event about the module's state waits until the application is mended."""
+        self._configuring: asyncio.Task[None] | None = None
         self._early_commands: list[tuple[str, str]] = []
         """The commands that arrived before `has_begun`, each as verb and cause."""
         self._has_command = asyncio.Event()
@@ -167,6 +185,8 @@ class ModuleSupervisor:
         else:
             await self._resume_from_state()
         self.has_begun = True
+        if self.unconfigured and not self.config.gives_up:
+            self._configuring = asyncio.create_task(self._configure_again(), name=f"config of {self.config.name}")
         commands, self._early_commands = self._early_commands, []
         for command in commands:
             with suppress(Refused):  # The command was `restart`, and the module is stopped.
@@ -183,8 +203,11 @@ class ModuleSupervisor:
     async def _resume_from_state(self) -> None:
         """Resume from the module's state file: adopt, restart or start the application, or leave it stopped."""
         before = self._file.now
+        if self.machine.makes_way and not self.is_paused:  # Release 7227c079 has stopped it for good.
+            before, self.machine.failure = replace(before, wanted=True), ""
         same_boot, may_run = self._file.is_of_this_boot, self._file.may_run
         if may_run:  # Another version of the module may have other services.
+            self._application.adopt_services()
             await self._application.end_services(set(before.services) - set(self.config.services))
         if may_run and before.wanted and before.settled:
             if self.agents.have_changed:  # The services may stand on what the agents have started.
@@ -229,7 +252,9 @@ class ModuleSupervisor:
                 end = await self.scripts.run(script, [], self.config.guard.script_s)
                 if end.failure:
                     self._file.write(replace(self._file.now, configured="failed"))  # An undo is a new version, too.
-                    self._outside.emit(ModuleEventType.FAILED, text := f"is not configured: {end.failure}", end.failure)
+                    text = f"is not configured: {end.failure}"
+                    if not self.unconfigured:
+                        self._outside.emit(ModuleEventType.FAILED, text, end.failure)
                     return text
         before = self._file.now
         if before.configured and before.trouble:  # The new version may fix it: begin as if it had just been added.
@@ -238,14 +263,28 @@ class ModuleSupervisor:
         self._file.write(replace(before, configured=digest))
         return ""
 
+    async def _configure_again(self) -> None:
+        """Repeat the failed `config` and `postconfig` until they pass, or a person starts or stops the module."""
+        tries = 2
+        while self.unconfigured:
+            tries += 1
+            await asyncio.sleep(rest_s(tries))
+            if self.unconfigured and self._may_start():
+                with suppress(FarmError, OSError, RuntimeError):
+                    failure = await self._configure()
+                    self.unconfigured = self.unconfigured and failure
+        if self._file.is_held:
+            self._file.is_held = False
+            await self._resume_from_state()
+
     def end(self) -> None:
         """Stop supervising because farmd exits: stop the checks, and leave the application as it is."""
         self.checks.end()
         self._standby.close()
-        if self._work is not None:
-            self._work.cancel()
-        if self._rest is not None:
-            self._rest.cancel()
+        self.workers.follow(should_run=False, may_act=False)
+        for pending in (self._work, self._rest, self._steadying, self._configuring):
+            if pending is not None:
+                pending.cancel()
         self.machine.busy = None
         self.has_begun = False
         self._file.close()
@@ -269,6 +308,8 @@ class ModuleSupervisor:
             self._early_commands.append((verb, cause))
             self._has_command.set()
             return
+        if verb != "start":
+            self._only = ()
         if cause and verb != "start":
             cause = self.scripts.complaint or cause
             action = {"stop": ModuleAction.STOP, "forcestop": ModuleAction.STOP}.get(verb) or ModuleAction(verb)
@@ -277,6 +318,7 @@ class ModuleSupervisor:
         if verb in ("start", "stop"):
             self.unconfigured, self._file.is_held = "", False
             self._execute(machine.start() if verb == "start" else machine.stop())
+            self.workers.retry_now()
             if verb == "stop" and machine.busy is None and self._standby.is_on:  # An earlier version has begun it.
                 self._work = asyncio.create_task(self._standby.end(ModuleState.STOP, "stop"), name=f"end of {name}")
         else:
@@ -305,14 +347,15 @@ class ModuleSupervisor:
             self.reconsider(has_turn=False)
 
     @contextmanager
-    def planned_restart(self) -> Iterator[None]:
-        """Let a service of the running application restart during the block, however long systemd gives it to stop.
+    def planned_restart(self, unit: str = "") -> Iterator[None]:
+        """Let the service `unit` of the running application restart during the block, however long it needs to stop.
 
         Failed checks still move clients, but restart nothing. Afterwards the checks begin anew, as after a start.
         """
         self._planned_restarts += 1
         try:
-            yield
+            with self.workers.planned_restart(unit) if unit else nullcontext():
+                yield
         finally:
             self._planned_restarts -= 1
             if self.has_begun and not self._planned_restarts:
@@ -345,7 +388,7 @@ class ModuleSupervisor:
         failure.
         """
         self.checks.end()
-        self._started = True
+        self._started, self._only = True, ()
         self._execute(self.machine.command(ModuleAction.RESTART) if is_stopped and self.machine.serves else [])
         self._retry_start()
 
@@ -475,9 +518,12 @@ class ModuleSupervisor:
         if self.is_paused and self.machine.rests_for:
             step = f"When its files are in order, run `farmctl module resume {self.config.name}`"
             return WaitReason("it has failed, and farmd does not start it again during the pause", step)
-        missing = (
-            self.wait_reason or (self.machine.waits_for and self._due_actions().waits_for) or self.machine.rests_for
-        )
+        if self.machine.makes_way:
+            when = f"in {ceil(self._next_try_in_s())} s" if self._next_try_in_s() else "when it has stopped"
+            when = f"after `farmctl module resume {self.config.name}`" if self.is_paused else when
+            return WaitReason("", f"Fix that; see `farmctl why {self.config.name}`. farmd starts it here again {when}")
+        rests_for = self.machine.rests_for and f"{self.machine.rests_for}; {self._outlook()}"
+        missing = self.wait_reason or (self.machine.waits_for and self._due_actions().waits_for) or rests_for
         if self.displayed_state[0] is ModuleState.SECOND and self.is_follower:
             missing = ""
         if missing or self.displayed_state[0] is not ModuleState.WAIT:
@@ -489,6 +535,22 @@ class ModuleSupervisor:
         """The module's state and readiness as text, such as `UP (Ready)`."""
         state, readiness = self.displayed_state
         return f"{state_word(state)} ({readiness})"
+
+    def findings(self) -> Iterator[Finding]:
+        """Yield the problems of what is tried again and again. A try that lives for a moment does not end them."""
+        machine = self.machine
+        if machine.unsteady_for_s(time.monotonic()) and not (machine.rests_for or machine.waits_for):
+            yield MODULE_ON_TRIAL(module=self.config.name, cause=machine.streak.cause, outlook=self._outlook())
+        yield from self.workers.findings()
+
+    def _outlook(self) -> str:
+        """Return the end of a sentence that says when the failing application is tried next."""
+        machine = self.machine
+        is_waiting = machine.rests_for or machine.left_ill
+        return outlook(self._next_try_in_s() if is_waiting else 0.0, is_started=machine.serves)
+
+    def _next_try_in_s(self) -> float:
+        return max(self._rest_ends_s - time.monotonic(), 0.0)
 
     # -- how it is done ---------------------------------------------------------------------------------------------
 
@@ -506,38 +568,54 @@ class ModuleSupervisor:
                         self._rest.cancel()
                     loop = asyncio.get_running_loop()
                     self._rest = loop.call_later(seconds, self._retry_start)
+                    self._rest_ends_s = time.monotonic() + seconds
                 case RunScripts(row):
+                    self._restarting = self._only if row.action == "restart" else ()
                     # Clients go before the application does.
                     served = self.serving and not self._cause and self.config.mode is ModuleMode.FARM
                     served = served or (row.source in RUNNING and self.placement.is_usable)
                     self._settle()
-                    rest_s = _REST_S if served and not self.serving else 0.0
+                    delay_s = _REST_S if served and not self.serving else 0.0
                     self._work = asyncio.create_task(
-                        self._run_transition(row, rest_s), name=f"scripts of {self.config.name}"
+                        self._run_transition(row, delay_s), name=f"scripts of {self.config.name}"
                     )
         self._settle()
 
     def _retry_start(self) -> None:
-        """Retry a failed start, unless the module is paused or being updated: its files may be half restored."""
-        if not (self.is_paused or self.placement.is_updated()):
+        """End the pause before the next try of a failed application, if farmd may start it."""
+        if self._may_start():
+            was_left_ill, self._rest_ends_s = self.machine.left_ill, 0.0
             self._execute(self.machine.rested())
+            if was_left_ill:
+                self._evaluate_rules()
 
-    async def _run_transition(self, row: object, rest_s: float) -> None:
-        """Wait `rest_s`, run the scripts of the current transition `row`, and give the result to the state machine.
+    def _may_start(self) -> bool:
+        """Return whether farmd may start what has failed. In a pause or an update the files may be half restored."""
+        return not (self.is_paused or self.placement.is_updated())
+
+    def _count_worker(self, cause: str) -> bool:
+        """Count a worker's failure if a person has set a limit, and return whether that has stopped the module."""
+        machine, now_s = self.machine, time.monotonic()
+        if self.config.gives_up and not machine.loops.allow(now_s) and machine.others_can:
+            self._execute(machine.fail(ModuleAction.RESTART, cause, now_s))
+        return not machine.wanted
+
+    async def _run_transition(self, row: object, delay_s: float) -> None:
+        """Wait `delay_s`, run the scripts of the current transition `row`, and give the result to the state machine.
 
         The commands that follow are carried out. Any exception counts as a failure of the module, and is not raised.
         """
         transition = self.machine.busy
         assert transition is not None
         assert transition is row
-        only, self._only = self._only, ()
+        only = self._restarting
         ill = bool(self._cause) and transition.action != "stopwait"
         if (ending := self._abandoning) is not None:
             self._abandoning = None
             await ending
             if transition.source in RUNNING:  # A restart may have started it again meanwhile.
                 await self._application.kill_application()
-        await asyncio.sleep(rest_s)
+        await asyncio.sleep(delay_s)
         try:
             await self._standby.end(transition.target, transition.action)
             if transition.target in RUNNING and not self._is_prepared:
@@ -551,11 +629,29 @@ class ModuleSupervisor:
             self.placement.hand_over()  # This node retries forever after a lack, so the other would get no turn.
         self._started = True
         self.since = utc_text()
+        if failure:
+            self._only = only or services_to_restart(self.config, ())
         commands = self.machine.finished(failure, time.monotonic(), is_lack=lacks)
         if self.machine.busy is None and not failure:
-            self._emitted_state = self.state
-            self._outside.emit(ModuleEventType.STATE, f"is {self.state}", "", {"runs": self.machine.serves})
+            self._owes_state = True
+            self._emit_state()
         self._execute(commands)
+
+    def _emit_state(self) -> None:
+        """Emit the event about the state that a transition has reached, once the application is mended.
+
+        A failure's story ends with that event. So all tries are one story, and people get no mail for each.
+        """
+        if self._steadying is not None:
+            self._steadying.cancel()
+        if not self._owes_state or self.machine.busy is not None:
+            return
+        if left_s := self.machine.unsteady_for_s(time.monotonic()):
+            if left_s < inf:
+                self._steadying = asyncio.get_running_loop().call_later(left_s + _REST_S, self._emit_state)
+            return
+        self._owes_state, self._emitted_state = False, self.state
+        self._outside.emit(ModuleEventType.STATE, f"is {self.state}", "", {"runs": self.machine.serves})
 
     async def _before_start(self) -> None:
         self._outside.refuse_start()
@@ -566,10 +662,23 @@ class ModuleSupervisor:
 
         Then call the subscribers.
         """
-        self.checks.follow(self.machine, is_new=self._started)
+        self.checks.follow(self.machine, is_new=self._started, workers_run=self._workers_run)
+        self._follow_workers()
         self._update_serving()
         self._file.follow(self.machine, self.config.services, self.since)
         self._call_subscribers()
+
+    @property
+    def _workers_run(self) -> bool:
+        """Whether the module's workers should run now. A restart that is limited to other services spares them."""
+        machine = self.machine
+        is_spared = self._restarting and not any(check.target in self._restarting for check in self.checks.of_workers)
+        return machine.state in RUNNING and (machine.busy is None or bool(is_spared))
+
+    def _follow_workers(self) -> None:
+        if self.checks.of_workers:
+            may_act = self._may_start() and not (self._is_rolled or self._planned_restarts)
+            self.workers.follow(should_run=self._workers_run, may_act=may_act)
 
     def _call_subscribers(self) -> None:
         for on_change in self._subscribers:
@@ -600,7 +709,8 @@ class ModuleSupervisor:
         else:
             wanted, reason = True, "the application is healthy"
             self._cause = ""
-            self.machine.mark_healthy()
+            self.machine.mark_healthy(time.monotonic())
+            self._emit_state()
         if wanted is not self.serving:
             self.serving = wanted
             self._outside.serve(wanted, reason, is_commanded=not self._cause and not bad)
@@ -626,6 +736,7 @@ class ModuleSupervisor:
         other nodes.
         """
         self.awaits_turn = False
+        self._follow_workers()
         has_rested = self._guest_rests
         self._guest_rests = self.checks.states().get(GUEST_CHECK) is ResourceState.DOWN
         if has_rested and not self._guest_rests and self.machine.serves:
@@ -644,27 +755,22 @@ class ModuleSupervisor:
         is_due = due.action is not ModuleAction.NONE and not (stays and self.machine.left_ill)
         if stays and self.checks.symptom(due.resources) is CheckSymptom.DELIBERATE:
             is_due = False
-        elif stays and self.placement.is_usable and not self.machine.loops.is_used_up(now_s):
+        elif stays and self.placement.is_usable and self.machine.would_restart_ill(now_s):
             if self.checks.may_pass(due.resources):
                 is_due = False
             elif self.checks.verdict()[0] is False:
                 is_due = has_turn
                 self.awaits_turn = not has_turn
-        if is_due and self.machine.busy is None and self.machine.state in RUNNING:
+        if is_due and self.machine.busy is None and self.machine.state in RUNNING and not self.machine.rests_for:
             # Also a swap stops the application here. It starts again where the module is allowed to run then.
             action = due.action
             if action is ModuleAction.SWAP and not self.placement.hand_over():
                 action = ModuleAction.STOPSTART
             self._cause = due.cause
             why = due.event_data(due.action)
-            self._only = self._services_of(due)
+            self._only = services_to_restart(self.config, due.resources)
             commands += self.machine.fail(action, due.cause, now_s, may_stay_ill=stays, has_turn=has_turn)
         if commands:
             self._execute(commands, why)
         else:
             self._update_serving()
-
-    def _services_of(self, due: Due) -> tuple[str, ...]:
-        """Return the services to which the check that caused `due` limits a restart; empty means all."""
-        causes = {name for verdict in due.verdicts for name, _ in verdict.causes}
-        return next((check.services for check in self.config.checks if check.resource in causes), ())

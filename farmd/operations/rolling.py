@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
+from operator import methodcaller
 from typing import Any, Self
 
 from farmd.base.phrases import counted, listed
@@ -192,12 +193,13 @@ class Roll:
             yield from self.check(node, max(self._pace.check_s, START_S), excused)
 
     def start_given_up(self, node: str, modules: Iterable[str]) -> Steps[None]:
-        """Start those of the failing `modules` that are stopped on `node`: new files may mend them.
+        """Start those of the failing `modules` that are stopped or pause on `node`: new files may mend them.
 
         Only modules that the rolling operation covers on that node are started.
         """
         for module in sorted(set(modules).intersection(self.leases.held[node]["modules"])):
-            if not self._is_wanted(node, module):
+            status = self.leases.ask(node, methodcaller("module", module)).data
+            if not status["wanted"] or status.get("fails"):
                 yield from self._start(node, module, "start")
 
     def _is_wanted(self, node: str, module: str) -> bool:

@@ -66,7 +66,7 @@ def parse_app(text: str, path: Path = Path(APP_FILE)) -> AppConfig:
 def _build_worker(name: str, table: WorkerTable) -> Worker:
     """Return the worker that the table `[worker.name]` describes."""
     signal = table.stop_signal or ("SIGINT" if _HUEY.search(table.command) else "SIGTERM")
-    return Worker(name, table.command, table.instances, signal, table.stop_timeout)
+    return Worker(name, table.command, table.instances, signal, table.stop_timeout, table.health, table.health_timeout)
 
 
 def _key_errors(file: AppFile) -> Iterator[ValidationError]:
@@ -76,6 +76,10 @@ def _key_errors(file: AppFile) -> Iterator[ValidationError]:
             if not re.fullmatch(r"[a-z0-9][a-z0-9_-]{0,31}", name):
                 step = "Use up to 32 lower-case letters, digits, hyphens and underscores."
                 yield ValidationError((kind, name), f"{name[:60]!r} cannot name a {kind}", step, EntryPart.KEY)
+    for name, worker in file.worker.items():
+        if "health_timeout" in worker.model_fields_set and not worker.health:
+            cause, step = '"health_timeout" has no effect without "health"', "Add that command, or remove this key."
+            yield ValidationError(("worker", name, "health_timeout"), cause, step, EntryPart.KEY)
     for name, timer in file.timer.items():
         if not timer.timeout:
             yield ValidationError(("timer", name, "timeout"), '"timeout" is 0', 'Write a duration such as "10m".')

@@ -17,7 +17,7 @@ from farmd.config.app.value_types import (
     StopSignal,
     Variable,
 )
-from farmd.config.app.values import STOP_TIMEOUT_S, TIMER_TIMEOUT_S, Instances
+from farmd.config.app.values import HEALTH_TIMEOUT_S, STOP_TIMEOUT_S, TIMER_TIMEOUT_S, Instances
 from farmd.config.farm.schema import Table, choice
 from farmd.config.module.value_types import Duration, HostName, timeout_from
 
@@ -44,6 +44,12 @@ class WorkerTable(Table):
     """The signal that asks the worker to finish its job and end. Default: `"SIGTERM"`; for Huey, `"SIGINT"`."""
     stop_timeout: Annotated[float, timeout_from(1)] = STOP_TIMEOUT_S
     """How long the worker may take to finish its job before it is killed, from 1 s to an hour."""
+    health: AppCommand = ""
+    """A command that ends with status 0 [while the worker works](../how-to/application.md#a-worker-that-hangs). It runs
+    beside the worker, with its user, environment, confinement and `/tmp`."""
+    health_timeout: Annotated[float, timeout_from(3)] = HEALTH_TIMEOUT_S
+    """The worker is restarted when `health` has not passed for this long, or after a start for twice as long. The
+    command runs after each third of this time, and may take half of it. From 3 s to an hour."""
 
 
 class TimerTable(Table):

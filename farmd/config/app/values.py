@@ -13,6 +13,7 @@ APPS_FOLDER = Path("/srv/farm")
 HOME = "~"
 """Stands for `$HOME` in the name of a disposable folder."""
 STOP_TIMEOUT_S = 60.0
+HEALTH_TIMEOUT_S = 30.0
 TIMER_TIMEOUT_S = 3600.0
 WEB, PREPARE, MIGRATE = "web", "prepare", "migrate"
 """The names of an application's processes, beside those of its workers and timers."""
@@ -40,6 +41,9 @@ class Worker:
     stop_signal: str = "SIGTERM"
     """Asks the worker to finish its job and end."""
     stop_timeout_s: float = STOP_TIMEOUT_S
+    health: str = ""
+    """A command that succeeds while the worker works."""
+    health_timeout_s: float = HEALTH_TIMEOUT_S
 
     @property
     def process(self) -> str:

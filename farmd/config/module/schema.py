@@ -485,9 +485,10 @@ class ModuleFile(Table):
     read replicas, or the port of a proxy before one database."""
     max_loop: Annotated[int, Field(ge=0, le=1000)] = 3
     """How often a failing application is restarted within `loop_interval`. If several restarts in a row were needed to
-    make it healthy, they count as one from then on. A failure beyond this number stops the module, unless no other node
-    can serve it. In mode `farm`, an application that merely answers badly is left running, and has clients only while
-    no node is healthy."""
+    make it healthy, they count as one from then on. Beyond this number, the module [moves or
+    pauses](../runbooks/module-restarts.md#what-farmd-does), and is tried again. If you set this key or `loop_interval`,
+    it stays stopped instead, unless no other node can serve it. In mode `farm`, an application that merely answers
+    badly is left running, and has clients only while no node is healthy."""
     loop_interval: Duration = 86400.0
     """The time within which `max_loop` counts restarts."""
     script_timeout: Annotated[Duration, Key("script_s")] = 300.0

@@ -278,7 +278,7 @@ class Safeguards:
     """The limits on a module's restarts, and on the run time of its scripts."""
 
     max_loop: int = 3
-    """Restarts for a failure within `loop_interval_s`; the next failure stops the module."""
+    """Restarts for a failure within `loop_interval_s`. `ModuleConfig.gives_up` says what follows the next."""
     loop_interval_s: float = 86400.0
     """0: no limit."""
     script_s: float = 300.0
@@ -510,6 +510,11 @@ class ModuleConfig:
         failback = self.failback if isinstance(self.failback, tuple) else ()
         lists = [*(check.nodes for check in self.checks), *(hook.nodes for hook in self.hooks)]
         return {*self.priorities, *failback}.union(*lists, *(route.nodes for route in self.routes))
+
+    @property
+    def gives_up(self) -> bool:
+        """Whether too many failures stop the module until a person starts it: so SafeKit does, and a stated limit."""
+        return self.source != "module.toml" or not self.stated_keys.isdisjoint(("max_loop", "loop_interval"))
 
     @property
     def has_one_owner(self) -> bool:

@@ -42,6 +42,7 @@ from farmd.modules.placement import Placement
 from farmd.modules.preference import STEP_DOWN, Preference
 from farmd.modules.single_owner import OwnerSeen, SingleOwner
 from farmd.modules.supervisor import ModuleSupervisor
+from farmd.modules.workers import ASIDE_S
 from farmd.stories.book import FORMER_OWNERS
 
 _ANSWER_S = 0.25
@@ -113,7 +114,11 @@ class SingleInstance(Controller, Placement):
         """All that the last step went by, and since when that has not changed."""
         self.is_resting = False
         """It takes no steps until `RestingInstances` wakes it."""
+        self._aside_until_s: float | None = None
+        """Set while this node leaves the module to the others, because a worker cannot run here."""
         supervisor.machine.allowed = False
+        supervisor.checks.is_frozen_by_farmd = lambda: self._freezer.is_frozen
+        supervisor.workers.move = self._step_aside
         supervisor.subscribe(self.wake)
 
     @property
@@ -142,6 +147,26 @@ class SingleInstance(Controller, Placement):
     def can_move(self) -> bool:
         """Whether the module runs here, and another node would take it over if this node were drained."""
         return self._seen.me in self._seen.owners and bool(self._seen.able - {self._seen.me})
+
+    def _step_aside(self, cause: str) -> bool:
+        """Begin to give the module to another node, because of a worker's `cause`. Return False if none is able."""
+        if self.can_move:
+            self._aside_until_s = time.monotonic() + ASIDE_S
+            self._emit_about(ModuleEventType.HANDS_OVER, f"goes to another node: {cause}", cause)
+            self.wake()
+        return self.can_move
+
+    def _stays_aside(self) -> bool:
+        """Return whether this node still leaves the module to the others after `_step_aside`."""
+        seen = self._seen
+        if self._aside_until_s is not None and seen.has_lease:
+            if not seen.able - {seen.me}:
+                self._aside_until_s = None
+            elif seen.me in seen.owners:  # The other workers finish their jobs first.
+                self._aside_until_s = time.monotonic() + ASIDE_S
+            elif time.monotonic() > self._aside_until_s:
+                self._aside_until_s = None
+        return self._aside_until_s is not None
 
     async def run(self) -> None:
         """Take steps and run hooks until cancelled."""
@@ -196,6 +221,7 @@ class SingleInstance(Controller, Placement):
         if (inputs := self._inputs(report)) != self._steady[0]:
             self._steady = inputs, time.monotonic()
         is_settled = seen.has_lease and len(seen.owners) == 1 and not self._preference.is_aside
+        is_settled = is_settled and self._aside_until_s is None
         return is_settled and self._supervisor.has_begun and time.monotonic() - self._steady[1] > _STEADY_S
 
     async def _report_or_freeze(self) -> EngineReport:
@@ -262,7 +288,9 @@ class SingleInstance(Controller, Placement):
         will = self._supervisor.emergency_stop_script()
         self._write_kill_script(will and self._freezer.kill_commands() + will)
         machine = self._supervisor.machine
-        makes_way = self._yields_to_fitter() or self._is_cut_off() or self._lacks_followed()
+        if seen.has_lease and not self._supervisor.config.gives_up:
+            self._supervisor.set_others_can_run(can=bool(seen.able - {seen.me}))
+        makes_way = self._stays_aside() or self._yields_to_fitter() or self._is_cut_off() or self._lacks_followed()
         self._owner.is_last_resort = makes_way and not machine.waits_for
         condition = self._condition()
         able = condition.state is not ConditionState.UNMET
@@ -316,7 +344,7 @@ class SingleInstance(Controller, Placement):
             return self._waiting_condition("another node is preferred", is_planned=True)
         if not machine.wanted:
             return unmet(STANDBY_STOPPED(module=self._supervisor.config.name))
-        steps_back = machine.rests_for and self._seen.able - {self._seen.me}  # farmd lacks the means to start it here.
+        steps_back = machine.rests_for and machine.lacks_means and self._seen.able - {self._seen.me}
         if machine.waits_for or steps_back:
             return self._waiting_condition(machine.waits_for or machine.rests_for)
         return unknown("a check has not answered yet") if machine.unsure else MET

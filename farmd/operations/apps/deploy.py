@@ -212,17 +212,22 @@ def clear_folder(cluster: Clients, name: str, path: str, only: Collection[str] =
 def _await_workers(cluster: Clients, name: str) -> Steps[None]:
     """Wait until some node runs the jobs module of the new application `name` for a while. Raises FarmError."""
     module, nodes = layout.jobs_module(name), living_nodes(cluster)
-    seen_s: dict[tuple[str | None, str], float] = {}
+    seen_s: dict[tuple[str | None, ...], float] = {}
     cause = "no node has started them"
+    worker_check = f"service.{layout.unit(name, 'worker-')}"
 
     def runs_steadily() -> bool:
-        """Return whether the module has served on one node for `_STAYS_S` since its last start."""
+        """Return whether the same processes have passed all checks of the module on one node for `_STAYS_S`."""
         nonlocal cause
         for node in nodes:
             data = cluster.on(node).client().module(module).data
-            cause = data["trouble"] or cause
-            if data["serving"] and clock.now_s() - seen_s.setdefault((node, data["since"]), clock.now_s()) > _STAYS_S:
-                return True
+            workers = [check for check in data["checks"] if check["resource"].startswith(worker_check)]
+            failing = [check["text"] for check in workers if check["state"] != "up"]
+            cause = data["trouble"] or next(iter(failing), cause)
+            if data["serving"] and not failing:
+                start = (node, data["since"], *(check["text"] for check in workers))  # A text names its process.
+                if clock.now_s() - seen_s.setdefault(start, clock.now_s()) > _STAYS_S:
+                    return True
         return False
 
     if not (yield from wait(runs_steadily, START_S, what=f"the workers of {name}", every_s=0.5)):

@@ -25,9 +25,10 @@ class Run:
     scripts: list[str] = field(default_factory=list)
     reports: list[str] = field(default_factory=list)
     now_s: float = 0.0
+    gives_up: bool = True
 
     def __post_init__(self) -> None:
-        self.machine = ModuleMachine(self.mode, LoopCounter(self.max_loop, 100.0))
+        self.machine = ModuleMachine(self.mode, LoopCounter(self.max_loop, 100.0), gives_up=self.gives_up)
 
     def take(self, commands: list[ModuleCommand], failure: str = "") -> list[str]:
         """Carry out `commands` and all that follow; the scripts that ran."""

@@ -100,7 +100,7 @@ def test_a_website_whose_database_is_away_four_times_a_day_comes_back_each_time(
     assert run.take(run.machine.fail(ModuleAction.RESTART, "status 500", run.now_s, may_stay_ill=True)) == []
     assert (run.machine.serves, run.machine.left_ill) == (True, True)
 
-    run.machine.mark_healthy()
+    run.machine.mark_healthy(run.now_s)
     assert not run.machine.left_ill
     for _ in range(2):  # The fault that is over counts once.
         run.take(run.machine.fail(ModuleAction.RESTART, "was killed", run.now_s))
@@ -182,7 +182,7 @@ def test_a_website_that_no_other_node_serves_is_never_given_up() -> None:
     fail_to_start(machine, machine.start(), 5)
     assert machine.gave_up
     commands = machine.set_others_can_run(can=False)
-    assert fail_to_start(machine, commands, 9)[-2:] == [60, 60], "nobody else serves it"
+    assert fail_to_start(machine, commands, 9)[-2:] == [20, 20], "nobody else serves it"
     run.take(machine.finished("", 0.0))
     run.take(machine.set_others_can_run(can=True))
     assert machine.serves, "what was wrong is over on another node, and here, too"
@@ -203,7 +203,7 @@ def test_a_database_that_only_this_node_can_run_is_tried_until_it_starts() -> No
         assert "no memory" in machine.rests_for
         assert (machine.state, machine.wanted) == (ModuleState.WAIT, True)
         commands = machine.rested()
-    assert rests == [2, 4, 8, 16, 32, 60, 60, 60, 60]
+    assert rests == [2, 4, 8, 16, 20, 20, 20, 20, 20]
     run.take(commands)
     assert (machine.serves, machine.rests_for) == (True, "")
 
@@ -227,7 +227,7 @@ STEPS = st.sampled_from(
 @settings(max_examples=300, deadline=None)
 @given(st.lists(STEPS, max_size=40))
 def test_whatever_happens_scripts_run_alone_and_the_last_command_wins(steps: list[str]) -> None:
-    machine = ModuleMachine(ModuleMode.FARM, LoopCounter(1000, 100.0))
+    machine = ModuleMachine(ModuleMode.FARM, LoopCounter(1000, 100.0), gives_up=False)
     running = 0
 
     def take(commands: list[ModuleCommand]) -> None:
@@ -343,7 +343,7 @@ def test_a_restart_of_farmd_stops_nothing_where_nothing_ran(tmp_path: Path) -> N
 
 
 def test_an_application_that_starts_at_the_third_try_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("farmd.modules.machine.MOST_REST_S", 0.01)
+    monkeypatch.setattr("farmd.modules.retries.MOST_REST_S", 0.01)
     (tmp_path / "db" / "bin").mkdir(parents=True)
     (script := tmp_path / "db" / "bin" / "start_prim").write_text(
         f"#!/bin/sh\necho >>{tmp_path}/tries\n[ -e {tmp_path}/on ]"
@@ -423,7 +423,7 @@ def test_a_fault_that_is_over_counts_once_and_the_fourth_fault_stops_the_module(
     for restarts in (3, 2, 1):
         for _ in range(restarts):
             run.take(run.machine.fail(ModuleAction.RESTART, "it has ended", run.now_s))
-        run.machine.mark_healthy()
+        run.machine.mark_healthy(run.now_s)
     assert run.reports == ["module.restart"] * 6
 
     run.machine.loops.interval_s = 86400.0

@@ -98,7 +98,7 @@ class Job:
 
     def __init__(self, folder: Path = Path("/nowhere"), **settings: Any) -> None:
         config = replace(farms.config(folder), groups=(Group(0, "job"),))
-        self.machine = ModuleMachine(ModuleMode.LIGHT, LoopCounter(3, 60.0))
+        self.machine = ModuleMachine(ModuleMode.LIGHT, LoopCounter(3, 60.0), gives_up=False)
         self.cleared = 0
         self.supervisor = SimpleNamespace(
             config=ModuleConfig("job", folder, ModuleMode.LIGHT, **settings),
@@ -107,6 +107,8 @@ class Job:
             identity="job",
             subscribe=lambda _: None,
             checks=SimpleNamespace(states_for_rules=dict),
+            workers=SimpleNamespace(),
+            set_others_can_run=lambda can: self.machine.set_others_can_run(can=can),
             is_follower=False,
             machine=self.machine,
             has_begun=True,
@@ -265,6 +267,24 @@ def test_a_node_that_lacks_processes_for_a_job_lets_another_have_it_until_its_re
     job.machine.rested()
     job.poll()
     assert not job.is_unavailable
+
+
+def test_a_worker_that_cannot_run_here_moves_when_its_module_has_stopped(monkeypatch) -> None:
+    job = Job().started()
+    job.poll()
+    job.machine.finished("", 0.0)
+    assert job.poll() == {0}
+
+    assert job.supervisor.workers.move("the disk is full")
+    for _ in range(3):
+        assert job.poll() == {0}, "the other workers finish their jobs"
+    assert (job.is_unavailable, job.machine.allowed) == (True, False)
+    monkeypatch.setattr(light, "ASIDE_S", 0.0)
+    job.machine.finished("", 0.0)
+    assert job.poll() == set()
+    job.weights[NodeId(1)] = 100
+    assert job.poll() == {1}
+    assert not job.is_unavailable, "it stands by again"
 
 
 def test_what_ends_a_job_without_farmd_is_written_down_while_it_runs(tmp_path: Path) -> None:

@@ -550,9 +550,9 @@ async def test_starts_that_a_lack_prevents_do_not_count(
     (tmp_path / "web" / "bin" / "start_both").touch(0o755)
     run = AsyncMock(side_effect=[*[error] * 8, ScriptEnd("start_both", 0, 0.0, tmp_path)])
     monkeypatch.setattr(ScriptRunner, "run", run)
-    monkeypatch.setattr("farmd.modules.machine.MOST_REST_S", 0.01)
+    monkeypatch.setattr("farmd.modules.retries.MOST_REST_S", 0.01)
 
-    supervisor = make('services = ["nginx"]')
+    supervisor = make('services = ["nginx"]\nmax_loop = 3')
     supervisor.placement.hand_over = hand_over = MagicMock(return_value=False)
     await supervisor.begin()
     await until(lambda: supervisor.machine.gave_up or supervisor.machine.serves)
@@ -627,7 +627,7 @@ async def test_a_slow_application_gets_through_its_start_if_no_other_node_can_ru
 
     monkeypatch.setattr("farmd.modules.checking.build", Slow)
     monkeypatch.setattr("farmd.modules.checking._FIRST_GOOD_S", 0.3)
-    monkeypatch.setattr("farmd.modules.machine.MOST_REST_S", 0.0)
+    monkeypatch.setattr("farmd.modules.retries.MOST_REST_S", 0.0)
 
     supervisor = make('mode = "light"\n[[check]]\ntcp = "192.0.2.1:80"\ninterval = "100ms"\nfall = 1')
     supervisor.machine.others_can = False
@@ -670,7 +670,7 @@ async def test_a_failed_start_is_not_tried_again_during_a_pause(units, make, mon
     monkeypatch.setattr(
         systemd, "start", start := AsyncMock(side_effect=FarmError("db", "its files are broken", "Wait"))
     )
-    monkeypatch.setattr("farmd.modules.machine.MOST_REST_S", 0.0)
+    monkeypatch.setattr("farmd.modules.retries.MOST_REST_S", 0.0)
 
     supervisor = make('services = ["db"]')
     supervisor.pause(True)
