@@ -36,11 +36,14 @@ def all_problems(cluster: AskedCluster) -> list[ObservedFinding]:
         elif service.modules and any(problem.is_error for problem in service_problems):
             problems.append(ObservedFinding.of(health.SERVICE_STOPPED(module=service.name), *service.modules))
     problems.sort(key=lambda problem: not problem.is_error)
-    if not problems or is_explained(cluster.view):
+    if not (problems or cluster.unserved) or is_explained(cluster.view):
         return problems
     from farmd.diagnosis.outages import lasting_outages  # Seldom needed.
+    from farmd.diagnosis.planned import planned_gaps
 
-    return [*lasting_outages(cluster, problems), *problems]
+    if problems:
+        problems = [*lasting_outages(cluster, problems), *problems]
+    return [*problems, *planned_gaps(cluster, problems)]
 
 
 def stopped_modules(cluster: AskedCluster) -> Iterator[ObservedFinding]:
