@@ -54,6 +54,8 @@ def clients(lab: Lab) -> list[str]:
 def test_the_finding_names_the_setting_that_makes_unbound_answer_from_the_vip(lab: Lab) -> None:
     Farm(lab).wait("it is found", lambda: codes(lab, "node1") == {"answers-from-wrong-address"}, seconds=120)
     assert "interface-automatic: yes" in must(lab, "node1", "farmctl status")
+    refusal = must(lab, "node1", "! farmctl --json module add dns --yes 2>&1")
+    assert ("name-server-not-at-vip" in refusal, "interface-automatic: yes" in refusal) == (True, True), refusal
     for node in NODES:
         must(lab, node, "echo ' interface-automatic: yes' >>/etc/unbound/unbound.conf.d/lan.conf")
         must(lab, node, "systemctl restart unbound")
@@ -96,3 +98,21 @@ def test_after_a_power_cut_one_waits_for_the_other_and_a_service_binds_to_the_vi
 
     lab.power("node2", Power.ON)
     assert_served_by(lab, NODES)
+
+
+def test_the_check_of_a_name_server_fails_where_clients_would_drop_its_answers(lab: Lab) -> None:
+    def are_answered() -> bool:
+        queries = (["dig", "+tries=1", "+time=1", "-b", client, f"@{VIP}", "localhost"] for client in clients(lab))
+        return all(lab.exec("client1", query).returncode == 0 for query in queries)
+
+    def failing_checks() -> list[str]:
+        return [one["resource"] for one in lab.api("node2").module("dns").data["checks"] if one["state"] == "down"]
+
+    must(lab, "node1", "farmctl module add dns --yes; farmctl status --wait")
+    assert are_answered()
+
+    must(lab, "node2", "sed -i /interface-automatic/d /etc/unbound/unbound.conf.d/lan.conf; systemctl restart unbound")
+
+    Farm(lab).wait("the check fails", lambda: any(name.startswith("dns.") for name in failing_checks()), seconds=90)
+    Farm(lab).wait("node1 answers all clients", are_answered, seconds=30)
+    assert not lab.api("node2").module("dns").data["serving"]
