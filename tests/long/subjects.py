@@ -48,7 +48,8 @@ _PACKAGE = (
 _CONSOLE = "browser/* lab/nodes servers/console*"
 _DIAGNOSIS = (
     "servers/unseen_faults "
-    "metrics/* released/* lab/doctor lab/stories servers/monitoring servers/recover servers/healing"
+    "metrics/* released/* lab/doctor lab/stories servers/monitoring servers/recover servers/healing "
+    "servers/false_alarms"
 )
 
 SUBJECTS = {
@@ -110,7 +111,7 @@ SUBJECTS = {
     "farmd/joining": _JOINING,
     "farmd/metrics": "metrics/* servers/monitoring",
     "farmd/revisions": f"{_CHANGES} released/*",
-    "farmd/stories": "lab/stories servers/database servers/data_at_risk",
+    "farmd/stories": "lab/stories servers/false_alarms servers/database servers/data_at_risk",
     # Around the daemon.
     "farmd/client.py": f"{_CONSOLE} {_CHANGES} released/* lab/api_pages",
     "farmd/cli": (
