@@ -33,7 +33,7 @@ _DATABASES = (
     "servers/new_disk servers/ordinary_services servers/postgresql_layouts servers/ready_mirrors "
     "servers/recover servers/restored servers/shutdown servers/standby_drill servers/two_mirrors "
     "servers/backups servers/file_users servers/total_loss servers/updates servers/wrong_settings servers/libvirt "
-    "servers/data_at_risk servers/durable_databases servers/giving_back servers/configuration_guards"
+    "servers/spare* servers/data_at_risk servers/durable_databases servers/giving_back servers/configuration_guards"
 )
 _SHARED_PATHS = (
     "lab/deploy lab/sync servers/application* servers/caddy servers/deployments servers/sync servers/wordpress "
