@@ -7,6 +7,7 @@ import asyncio
 import os
 import socket
 from contextlib import suppress
+from functools import cache
 
 from farmd.base.waiting import to_next
 
@@ -25,7 +26,11 @@ async def feed_watchdog(slack: int = 1) -> None:
 def notify_systemd(text: str) -> None:
     """Send systemd the sd_notify message `text`, without blocking. Does nothing outside a systemd unit."""
     if place := os.environ.get("NOTIFY_SOCKET"):
-        with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify:
-            notify.setblocking(False)
-            notify.connect(place.replace("@", "\0", 1))
-            notify.send(text.encode())
+        with suppress(OSError):
+            _sender().sendto(text.encode(), place.replace("@", "\0", 1))
+
+
+@cache
+def _sender() -> socket.socket:
+    """Return a socket that stays open. Otherwise systemd would kill a process that is out of descriptors as hung."""
+    return socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)

@@ -21,6 +21,7 @@ from farmd.base.errors import ConfigError, FarmError
 from farmd.base.log import log, log_libraries
 from farmd.base.places import DEFAULT_CONFIG, DEFAULT_SOCKET
 from farmd.base.service_manager import notify_systemd
+from farmd.base.threads import reserve_threads
 from farmd.client import start_failure_file
 from farmd.cluster.engine.config_store import KeyedConfig
 from farmd.config import excerpt
@@ -323,6 +324,7 @@ def _parse(argv: Sequence[str]) -> argparse.Namespace:
 async def _serve(daemon: Daemon) -> Ending:
     """Run `daemon` with handlers for SIGTERM, SIGINT and SIGHUP, and log and return how it ended."""
     loop = asyncio.get_running_loop()
+    reserve_threads()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, daemon.stop)
     reloads: list[asyncio.Task[None]] = []

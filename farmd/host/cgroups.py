@@ -41,6 +41,17 @@ def group_of(pid: int | str) -> str:
     return Path(f"/proc/{pid}/cgroup").read_text().splitlines()[-1].partition("::")[2]
 
 
+def folder_of_service(unit: str) -> Path | None:
+    """Return the control group of the service `unit`, without asking systemd; None if it has none. Raises OSError."""
+    name = f"{unit.removesuffix('.service')}.service"
+    slices = [mount() / Path(group_of(1)).parent.relative_to("/") / "system.slice"]
+    for folder in slices:  # Only slices: a container or a drill may have a service of the same name.
+        if (folder / name).is_dir():
+            return folder / name
+        slices += folder.glob("*.slice")
+    return None
+
+
 def processes_in(folder: Path) -> list[int]:
     """Return the ids of the processes in the control group at `folder` and below it.
 

@@ -15,6 +15,7 @@ from glob import glob
 from pathlib import Path
 
 from farmd.base.errors import FarmError, KernelError, TimedOut, reason
+from farmd.base.lack import is_lack
 from farmd.base.privacy import private
 from farmd.base.programs import CommandEnd
 from farmd.findings.catalogue.system import (
@@ -504,8 +505,21 @@ async def begin_reload(units: Sequence[str]) -> bool:
 async def kill(unit: str) -> None:
     """Kill all processes of `unit` with SIGKILL, ignoring a refusal. A unit with an init script is also stopped.
 
-    A unit's `ExecStopPost=` is spared: it ends what runs elsewhere, such as an engine's containers.
+    A unit's `ExecStopPost=` is spared: it ends what runs elsewhere, such as an engine's containers. On a server that
+    is out of processes, the kernel is asked instead of systemd.
     """
+    try:
+        await _kill_by_systemctl(unit)
+    except KernelError as error:
+        folder = None
+        with suppress(OSError):
+            folder = cgroups.folder_of_service(unit) if is_lack(error) and present() else None
+        if folder is None:
+            raise
+        cgroups.end_all_in(folder)
+
+
+async def _kill_by_systemctl(unit: str) -> None:
     if (await _systemctl("show", "--property=SubState", "--value", "--", unit, checked=False)).strip() == "stop-post":
         return
     await _systemctl("kill", "--signal=SIGKILL", "--", unit, checked=False)

@@ -6,6 +6,7 @@ from __future__ import annotations
 from farmd.findings.finding import Finding
 from farmd.modules.colocation import Colocation
 from farmd.modules.machine import ModuleState, Readiness, WaitReason
+from farmd.modules.shortage import Shortage
 
 
 class Placement:
@@ -15,6 +16,8 @@ class Placement:
     """Why clients cannot reach this node, while they can reach another that is able to run the module."""
     colocation: Colocation | None = None
     """Set if the module follows the primary of another."""
+    shortage = Shortage()
+    """What this node has run out of. `ShortageMonitor` puts its own in the place of this one, which never changes."""
 
     @property
     def wait_reason(self) -> WaitReason:

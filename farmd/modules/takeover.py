@@ -29,6 +29,8 @@ OTHER_PATIENCE_S = 5.0
 SILENT_PATIENCE_S = 10.0
 """The wait before a promotion if the other node is in the view with a silent replica, or if the module is stopped
 here."""
+RUN_OUT_PATIENCE_S = SILENT_PATIENCE_S + OTHER_PATIENCE_S
+"""The wait of a last primary that has run out of processes or descriptors: longer than any wait of the other node."""
 FENCED_S = 1.5
 """A primary that has been out of the view, or has not wanted the module, for this long is asked to hand over."""
 UNFENCED_S = 1.0
@@ -117,6 +119,7 @@ class ReplicaSeen:
     runs_there: bool = False
     """This replica is primary, and farmd on the other node has not said that the application has ended there."""
     is_split: bool = False  # Each replica may have writes that the other lacks: no primary brings this one up to date.
+    is_newer: bool = False  # The other replica is known to lack something that this one has.
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,6 +142,10 @@ class PairSeen:
     """Clients cannot reach this node, and can reach the other."""
     follows: str = ""
     """The module that this one follows, while that is primary on the other node."""
+    lacking: str = ""
+    """What this node has run out of, such as "processes". It can then neither mount nor start anything."""
+    fails_for_lack: bool = False
+    """The shortage lasts, and the application does not serve."""
 
 
 class MirrorVerb(StrEnum):
@@ -237,6 +244,8 @@ class TakeoverMachine:
         self._has_asked = False
         self._retry_at_s = 0.0
         self._refusal: WaitReason | None = None
+        self._has_run_out = False
+        """This node has had a shortage since it last saw a working primary."""
         self._handing = False
         self._went = False
         """A swap was carried out or refused. It is not repeated for the same reason: each try stops the application."""
@@ -256,6 +265,10 @@ class TakeoverMachine:
 
     def poll(self, now_s: float, seen: PairSeen) -> list[PairCommand]:
         """Update the state from what this node sees now, and return the commands that follow."""
+        if seen.lacking:
+            self._has_run_out = True
+        elif seen.replica.role is ReplicaRole.PRIMARY or seen.replica.peer_serves:
+            self._has_run_out = False
         if seen.replica.role is ReplicaRole.SILENT:
             if self.state is PairState.SECOND:
                 self.why = "its mirror does not answer"  # Not ready: the primary may have gone on alone.
@@ -341,7 +354,7 @@ class TakeoverMachine:
         self._nobody_since_s = None
         fails_back = self._begins_failback(now_s, seen)
         should_leave = seen.drained or seen.is_cut_off or seen.follows or seen.replica.is_full or not seen.wanted
-        if not (should_leave and seen.peer_in_view):
+        if not ((should_leave or seen.fails_for_lack) and seen.peer_in_view):
             self._went = False
         if seen.wanted and seen.replica.peer_cannot_serve:
             self._went = False  # The mirror has refused the swap. A drain goes on when the peer is fixed.
@@ -381,6 +394,8 @@ class TakeoverMachine:
         """Return why the module should move to the other node; "" if it need not, or that node cannot take it."""
         if not (self._by_itself and can_hand_over(seen)):
             return ""
+        if seen.fails_for_lack:
+            return f"its node has run out of {seen.lacking}"
         if seen.drained:
             return "its node is drained"
         if seen.is_cut_off:
@@ -416,7 +431,7 @@ class TakeoverMachine:
         """
         self.state, self.why = PairState.HANDING, f"it is handed over to {self._peer}"
         if seen.runs:
-            return [AllowApplication(False)]
+            return [AllowApplication(False, at_once=seen.fails_for_lack)]  # An orderly stop needs processes.
         if not seen.replica.in_sync or now_s < self._retry_at_s:
             return []  # This replica stays primary until the other replica has all data: else that one could not serve.
         is_unwanted_there = not seen.wanted and (self._went or not seen.peer_wanted)  # Swaps would never end.
@@ -465,6 +480,7 @@ class TakeoverMachine:
         """
         is_left = not (seen.peer_in_view and seen.peer_wanted)
         is_fenced = seen.in_view and is_left and seen.replica.in_sync and seen.wanted and self._by_itself
+        is_fenced = is_fenced and not seen.lacking
         if not is_fenced or self._fenced_since_s is None:
             self._fenced_since_s, self._has_asked = now_s if is_fenced else None, False
             return []
@@ -482,6 +498,8 @@ class TakeoverMachine:
         """Return why this node must not take over, however long nobody serves; None if it may."""
         if seen.replica.wait_reason:
             return seen.replica.wait_reason
+        if seen.lacking:  # The promotion would make the other replica stale, and then fail to mount this one.
+            return WaitReason(f"this node has run out of {seen.lacking}")
         if not (seen.wanted or self._is_needed(seen)):
             return WaitReason("it is stopped on this node")
         if not seen.in_view:
@@ -505,6 +523,9 @@ class TakeoverMachine:
         """Return how long nobody must have served the module before this node promotes its replica."""
         if not seen.wanted:
             return SILENT_PATIENCE_S
+        may_peer_serve = self._by_itself and seen.peer_in_view and seen.peer_wanted and not seen.replica.is_newer
+        if self._has_run_out and seen.replica.served_last and may_peer_serve:
+            return RUN_OUT_PATIENCE_S
         if not seen.peer_in_view and not seen.replica.connected:
             return 0.0 if self._had_everything else BOOT_PATIENCE_S
         if seen.replica.connected:

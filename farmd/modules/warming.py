@@ -28,7 +28,7 @@ async def keep_warm(services: Sequence[str], is_standby: Callable[[], bool]) -> 
     """
     while True:
         if is_standby():
-            with suppress(FarmError, OSError):  # To ask for the units each time keeps systemctl in memory, too.
+            with suppress(FarmError, OSError, RuntimeError):  # Asking each time keeps systemctl in memory, too.
                 await asyncio.to_thread(_load_into_cache, await _program_files(services))
         await asyncio.sleep(_AGAIN_S if is_standby() else _POLL_S)
 

@@ -50,7 +50,7 @@ class VoterDisk:
         """
         if ask.name and not _NAME.fullmatch(ask.name):
             raise ValueError("not the name of a register")
-        cells = {path.name: _read(path) for path in self._folder.glob("cells/*") if _NAME.fullmatch(path.name)}
+        cells = {path.name: _read(path) for path in self._cell_files()}
         voter_set = self._voter_set or read_voter_set((self._folder.with_name(VOTER_SET_FILE)).read_text())
         return Voter(voter_set_for_registers(voter_set), cells, self._write, self.forgot()).answer(ask)
 
@@ -103,11 +103,17 @@ class VoterDisk:
 
         Raises OSError or ValueError.
         """
-        for path in self._folder.glob("cells/*"):
-            if _NAME.fullmatch(path.name):
-                cell = _read(path)
-                ballot = cell.promised._replace(counter=cell.promised.counter + ABOVE_ALL)
-                self._write(path.name, Cell(ballot, ballot, cell.value))
+        for path in self._cell_files():
+            cell = _read(path)
+            ballot = cell.promised._replace(counter=cell.promised.counter + ABOVE_ALL)
+            self._write(path.name, Cell(ballot, ballot, cell.value))
+
+    def _cell_files(self) -> list[Path]:
+        # Not `glob`, which may hide errors: a voter that is out of descriptors would say that it has promised nothing.
+        try:
+            return [path for path in (self._folder / "cells").iterdir() if _NAME.fullmatch(path.name)]
+        except FileNotFoundError:
+            return []
 
     def _write(self, name: str, cell: Cell) -> None:
         """Write the `cell` of the register `name` durably to its file, with a checksum."""

@@ -31,7 +31,7 @@ _DATABASES = (
     "servers/adding servers/database servers/deciding servers/footprint servers/fronted servers/growth "
     "servers/guard_mount servers/held_writes servers/image servers/interrupted_resync servers/major_upgrade "
     "servers/new_disk servers/ordinary_services servers/postgresql_layouts servers/ready_mirrors "
-    "servers/recover servers/restored servers/shutdown servers/standby_drill servers/two_mirrors "
+    "servers/recover servers/restored servers/shutdown servers/standby_drill servers/two_mirrors servers/run_out "
     "servers/backups servers/file_users servers/total_loss servers/updates servers/wrong_settings servers/libvirt "
     "servers/spare* servers/data_at_risk servers/durable_databases servers/giving_back servers/configuration_guards"
 )

@@ -30,11 +30,16 @@ _STARTED = "extract(epoch FROM pg_postmaster_start_time())"
 def connect(address: str, source: str, patience_s: float = PATIENCE_S) -> tuple[socket.socket, BinaryIO]:
     host, _, port = address.partition(":")
     sock = socket.create_connection((host, int(port or PORT)), timeout=patience_s, source_address=(source, 0))
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     words = b"user\0postgres\0database\0postgres\0\0"
-    sock.sendall(struct.pack("!II", len(words) + 8, 196608) + words)
     stream = sock.makefile("rb")
-    read_answer(stream)
+    try:
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        sock.sendall(struct.pack("!II", len(words) + 8, 196608) + words)
+        read_answer(stream)
+    except OSError:
+        stream.close()
+        sock.close()
+        raise
     return sock, stream
 
 

@@ -14,6 +14,9 @@ The same holds if an interface loses its filter or gets another MAC address: onl
 If that daemon has to load a new filter, the clients stay away until the next engine writes to it.
 A daemon that talks may still be unable to look, as when it has no descriptors. So the engine always looks itself.
 
+The engine keeps few descriptors, so if it gets none, the whole server is out of them. No program accepts a client then,
+and no check can run to say so. The node steps aside until that is over.
+
 Only a daemon undoes a change that nobody has confirmed. If it is late with that, the node steps aside (`late_undo`).
 """
 
@@ -28,6 +31,7 @@ from typing import Any, Protocol
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import KernelError
+from farmd.base.lack import has_descriptors
 from farmd.base.net.rpc import LineServer
 from farmd.cluster.engine.calls import EngineCall, OfferConfigs, Pulse, WithdrawOffer
 from farmd.cluster.engine.deputy import Deputy
@@ -59,6 +63,8 @@ FAREWELL_S = 60.0
 _POLL_S = 1.0
 _MOST_ASKED = 64
 """VIPs in one poll, by turns. Each takes 20 us, in which the engine sends no heartbeat."""
+_SHORT_POLLS = 3
+"""After so many polls in a row without descriptors, the node steps aside."""
 _REPAIR_POLLS = 5
 """A daemon that is healthy puts a VIP back within a second, or says itself that it cannot."""
 _SILENT = SILENT | {MemberState.UNHEARD}
@@ -106,6 +112,7 @@ class Unattended:
         """The MAC addresses of the service interfaces, at the last poll at which a daemon was connected."""
         self._missed = 0
         """The number of polls in a row at which a VIP was missing although a daemon was there."""
+        self._polls_without_descriptors = 0
         self._undo_due_ns: int | None = None
         """When this node must undo an unconfirmed change, as a daemon said last; None if it need not."""
         self._steps_aside = False
@@ -132,8 +139,8 @@ class Unattended:
 
     @property
     def is_unfit(self) -> bool:
-        """Whether the next view should leave this node out, because it lacks a VIP or is late with an undo."""
-        return self.lacks_vip or self._steps_aside
+        """Whether the next view should leave this node out: it lacks a VIP or descriptors, or is late with an undo."""
+        return self.lacks_vip or self._steps_aside or self._polls_without_descriptors >= _SHORT_POLLS
 
     @property
     def expected(self) -> Whereabouts:
@@ -168,7 +175,7 @@ class Unattended:
         self._poll_again()
 
     def _poll_again(self) -> None:
-        """Check VIPs, MAC addresses, filter and a due undo now, and schedule the next such check."""
+        """Check VIPs, MAC addresses, filter, descriptors and a due undo now, and schedule the next such check."""
         if self._poll is not None:
             self._poll.cancel()
         self._poll = asyncio.get_running_loop().call_later(_POLL_S, self._poll_again)
@@ -176,6 +183,7 @@ class Unattended:
             self._check_vips()
             self._compare_macs()
             self._check_filter_pins()
+        self._polls_without_descriptors = 0 if has_descriptors() else self._polls_without_descriptors + 1
         self._poll_undo()
 
     def _poll_undo(self) -> None:

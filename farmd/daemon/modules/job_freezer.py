@@ -11,6 +11,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from farmd.base.lack import has_descriptors
+
 
 class JobFreezer:
     """Writes to the control groups of one job. A group that is gone, or refuses, is left out."""
@@ -35,9 +37,13 @@ class JobFreezer:
             self._write("cgroup.freeze", is_frozen)
 
     def kill(self) -> None:
-        """Kill the job, and thaw its control groups for the scripts that stop it."""
-        self._write("cgroup.kill", True)
-        self.set_frozen(False)
+        """Kill the job, and thaw its control groups for the scripts that stop it.
+
+        Without descriptors the job goes on counting as frozen, so that the caller kills it at a later step.
+        """
+        if has_descriptors():
+            self._write("cgroup.kill", True)
+            self.set_frozen(False)
 
     def kill_commands(self) -> str:
         """Return the lines of a shell script that kill the job and thaw its control groups, as `kill` does."""

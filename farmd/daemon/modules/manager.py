@@ -31,6 +31,7 @@ from farmd.daemon.modules.prerequisites import ModulePrerequisites
 from farmd.daemon.modules.remote_resources import RemoteResources, remote_names
 from farmd.daemon.modules.removed import RemovedMirrors
 from farmd.daemon.modules.shares import ModuleShares
+from farmd.daemon.modules.shortage import ShortageMonitor
 from farmd.daemon.modules.stand_down import stop_module
 from farmd.daemon.modules.status import DecisionLog, application_part, data_of, module_findings
 from farmd.daemon.modules.timers import ModuleTimers
@@ -191,6 +192,7 @@ class ModuleManager(Controller):
         self._resting = RestingInstances(
             [placement for placement in placed if isinstance(placement, SingleInstance)], engine
         )
+        self._shortage = ShortageMonitor(self.supervisors.values(), daemon.emit)
         self.children = (self.shares, self._local_routes, *placements, *self._agents.values())
 
     def _make_placement(
@@ -297,12 +299,12 @@ class ModuleManager(Controller):
                 will.unlink(missing_ok=True)
         try:
             async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self.shares.run(), name="module shares")
-                tasks.create_task(self._local_routes.run(), name="detours")
+                # Each fails alone. Otherwise a shortage would end all supervisors just when they have to hand over.
+                for part in (self.shares, self._local_routes, self._resting, self._shortage, *self._far):
+                    tasks.create_task(keep_running(part, self._daemon.emit), name=part.name)
                 tasks.create_task(super().run(), name="module logs")
-                tasks.create_task(keep_running(self._resting, self._daemon.emit), name="resting modules")
                 if self._former is not None:
-                    tasks.create_task(self._former.run(), name="mirrors of former modules")
+                    tasks.create_task(keep_running(self._former, self._daemon.emit), name="mirrors of former modules")
                 for name, supervisor in self.supervisors.items():
                     tasks.create_task(self._manage_module(supervisor), name=f"module {name}")
                     if isinstance(supervisor.placement, SingleInstance):  # It must not wait for `begin`.
@@ -315,8 +317,6 @@ class ModuleManager(Controller):
                         )
                 for name, agents in self._agents.items():
                     tasks.create_task(keep_running(agents, self._daemon.emit), name=f"agents of {name}")
-                for remote in self._far:
-                    tasks.create_task(remote.run(), name="what rules ask about other nodes")
                 for name, pair in self._pairs.items():
                     services = self.supervisors[name].config.services
                     tasks.create_task(keep_warm(services, pair.is_standby), name=f"programs of {name}")
@@ -406,6 +406,7 @@ class ModuleManager(Controller):
                 weighted=[check.resource for check in self.supervisors[data["name"]].config.checks if check.weight],
             )
         ]
+        findings += (await self._shortage.show()).findings
         findings += [finding for pair in self._pairs.values() for finding in pair.findings()]
         findings += [finding for agents in self._agents.values() for finding in agents.findings]
         for name, supervisor in self.supervisors.items():

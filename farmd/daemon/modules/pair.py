@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 import json
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -47,7 +47,7 @@ from farmd.daemon.modules.updating import ApplicationUpdate
 from farmd.daemon.network.firewall import firewall_problem
 from farmd.daemon.policy.eligibility import MET, MODULE, Condition, unmet
 from farmd.daemon.policy.snapshot import Snapshot
-from farmd.daemon.runtime.controller import Controller, StepResult
+from farmd.daemon.runtime.controller import Controller, StepResult, keep_running
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
@@ -63,6 +63,7 @@ from farmd.findings.catalogue.module_commands import (
     SWITCHOVER_STANDBY_STOPPED,
 )
 from farmd.findings.catalogue.modules import STANDBY_STOPPED
+from farmd.findings.catalogue.shortage import NODE_RUN_OUT
 from farmd.findings.catalogue.updates import APPLICATION_UPDATING
 from farmd.findings.finding import Finding, event_of
 from farmd.host import datafolders
@@ -100,6 +101,7 @@ _ASK_S = 1.5
 """A question to the other node's farmd ends after this long: a takeover may be due."""
 _MANUAL = '{peer} was primary last, and the module has takeover = "manual"'
 _UPDATED = WaitReason("its package is being updated")
+_NOT_ENDED = WaitReason("farmd could not make sure yet that its application has ended on this node")
 _OPTIONS = {
     MirrorVerb.PROMOTE: VerbOptions(by_itself=True),
     # The application has ended: another process with open files there must not keep the module from serving.
@@ -338,18 +340,20 @@ class PrimaryStandby(Controller, Placement):
             self._supervisor.allow(False, at_once=True)  # The application has lost its files. A step may come too late.
         with suppress(FarmError, OSError):  # The starter reports what is wrong.
             await self._mirrors.update(self._mirror)
-        name = self._supervisor.config.name
-        helper_tasks = [asyncio.create_task(self.readiness.run(), name=f"readiness of {name}")]
-        helper_tasks.append(asyncio.create_task(self.footprint.run(), name=f"footprint of {name}"))
-        helper_tasks.append(asyncio.create_task(self._policies.run(), name=self._policies.name))
-        helper_tasks.append(asyncio.create_task(self.commits.run(), name=f"commits of {name}"))
+        helpers: list[Controller] = [self.readiness, self.footprint, self._policies, self.commits]
         if self._filter is not None:
-            helper_tasks.append(asyncio.create_task(self.clients.run(), name=f"clients of {name}"))
+            helpers.append(self.clients)
+        helper_tasks = [
+            asyncio.create_task(keep_running(helper, self._emit_failure), name=helper.name) for helper in helpers
+        ]
         try:
             await super().run()
         finally:
             for task in helper_tasks:
                 task.cancel()
+
+    def _emit_failure(self, kind: str, text: str, data: Mapping[str, object] | None = None) -> None:
+        self._emit_about("module.helper_failed", f"has a fault: {text}", "", data)
 
     async def step(self) -> StepResult:
         """Run the takeover machine once. After a command to the mirror, the next step follows at once."""
@@ -366,7 +370,7 @@ class PrimaryStandby(Controller, Placement):
         The agent is asked anew, because a freeze may have begun since the last step. False if it does not answer. See
         `WasHeld`.
         """
-        with suppress(FarmError):
+        with suppress(FarmError, OSError):
             held_s_ago = (await self._mirrors.status(self._mirror.name)).get("held_s_ago")
             return held_s_ago is not None and held_s_ago <= within_s
         return False
@@ -596,8 +600,16 @@ class PrimaryStandby(Controller, Placement):
             self._led_s = time.monotonic()
         peer_wanted = peer_wanted and not replica.runs_there
         seen = PairSeen(replica, in_view, peer_in_view, machine.wanted, machine.runs, *drains, peer_wanted)
+        seen = replace(seen, lacking=self.shortage.lacking, fails_for_lack=self._fails_for_lack())
         self._seen = replace(seen, is_cut_off=self.cut_off is not None, follows=self._follows_to_peer(seen))
         return self._seen
+
+    def _fails_for_lack(self) -> bool:
+        """Return whether the application does not serve, and a lasting shortage keeps farmd from restarting it.
+
+        A shortage alone moves nothing: Redis, for one, serves new clients without a new process.
+        """
+        return self.shortage.is_lasting and self._supervisor.serving is False and not self._supervisor.is_paused
 
     def _follows_to_peer(self, seen: PairSeen) -> str:
         """Return the name of the module that this module follows, if this one should move to the peer for it; else "".
@@ -634,6 +646,8 @@ class PrimaryStandby(Controller, Placement):
             return unmet(APPLICATION_UPDATING(module=name, pid=self.update.manager_pid), is_planned=True)
         if self.cut_off and not self.is_primary:  # A primary keeps what clients it has, until it has handed over.
             return unmet(self.cut_off)
+        if self.shortage.lacking and not self.is_primary:
+            return unmet(NODE_RUN_OUT(lacking=self.shortage.lacking), is_planned=True)
         return MET if self._supervisor.machine.wanted else unmet(STANDBY_STOPPED(module=name), is_planned=True)
 
     def _replica_of(self, status: AgentStatus) -> ReplicaSeen:
@@ -660,8 +674,10 @@ class PrimaryStandby(Controller, Placement):
         # Barred: the agent takes no connection, as after somebody has unmounted a guard mount.
         with suppress(FarmError):  # The application may then run in the backing directory.
             await self._strays.poll(is_forbidden=is_barred or seen.role in REPLACED, at_once=is_barred)
-            if status.get("old_application") and not self._supervisor.machine.runs:
+            if status.get("old_application") and not (self._supervisor.machine.runs or self._strays.may_run):
                 await self._mirrors.command(self._mirror.name, "application-ended")
+        if seen.role is ReplicaRole.IDLE and self._strays.may_run:  # It would open the files of the next mount.
+            seen = replace(seen, wait_reason=seen.wait_reason or _NOT_ENDED)
         if not (is_new := status.get("generation", BLANK) == BLANK):
             with suppress(OSError):  # A mark left over would promote this replica after `resync --give-up`.
                 self._supervisor.first_mark.unlink(missing_ok=True)

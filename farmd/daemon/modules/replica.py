@@ -120,6 +120,7 @@ def replica_seen_from(status: AgentStatus, why: str) -> ReplicaSeen:
         runs_there=role is ReplicaRole.PRIMARY and peer.get("old_application") is True,
         needs_repair=any(map(status.get, ("split", "barred", "full", "has_disk_trouble"))),
         is_split=role is ReplicaRole.IDLE and status["split"],
+        is_newer=status.get("newer") == "this",
     )
 
 

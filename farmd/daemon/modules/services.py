@@ -17,6 +17,7 @@ _WITHIN_S = 60.0
 """After this long the module moves anyway: the application may hang."""
 _POLL_S = 10.0
 """Seconds between checks whether another program has started the application where it must not run."""
+_RETRY_S = 1.0
 
 
 class ApplicationCheckpoint:
@@ -63,6 +64,8 @@ class StraySweep:
     def __init__(self, supervisor: ModuleSupervisor) -> None:
         self._supervisor = supervisor
         self._due_s = 0.0
+        self.may_run = True
+        """No sweep has succeeded since farmd last ran the application here. Its stop may have failed."""
 
     async def poll(self, *, is_forbidden: bool, at_once: bool = False, but: Set[str] = frozenset()) -> None:
         """Stop the module's services if the application `is_forbidden` on this node. Raises FarmError.
@@ -73,6 +76,8 @@ class StraySweep:
         now_s = time.monotonic()
         if self._supervisor.machine.runs or self._supervisor.is_paused or not is_forbidden:
             self._due_s = now_s
+            self.may_run = self._supervisor.machine.runs or (self.may_run and not self._supervisor.is_paused)
         elif at_once or now_s >= self._due_s:
-            self._due_s = now_s + _POLL_S
+            self._due_s = now_s + _RETRY_S
             await self._supervisor.stop_strays(but)
+            self._due_s, self.may_run = now_s + _POLL_S, False

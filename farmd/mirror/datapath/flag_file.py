@@ -13,12 +13,12 @@ from __future__ import annotations
 import errno
 import os
 import zlib
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from farmd.base.files.durable import write_all
 from farmd.base.files.slots import reserve
+from farmd.base.lack import is_lack
 from farmd.trees.beneath import SuppressGone, regular_file
 
 _FILE_BYTES = 4096
@@ -65,16 +65,19 @@ class FlagFile:
             self._write(_CLEAR)
 
     def _read(self) -> bytes:
-        """Return the flag file's content: that of a clear flag if it is missing, and b"" if it is unreadable."""
-        with suppress(OSError):
-            try:
-                with regular_file(
-                    self.path, os.O_RDONLY | os.O_NOATIME
-                ) as fd:  # An atime update may hang with the disk.
-                    return os.read(fd, _FILE_BYTES + 1)
-            except FileNotFoundError:
-                return _CLEAR
-        return b""
+        """Return the flag file's content: that of a clear flag if it is missing, and b"" if it is unreadable.
+
+        Raises OSError for lack of descriptors or memory, which must not pass for a fault of the replica.
+        """
+        try:
+            with regular_file(self.path, os.O_RDONLY | os.O_NOATIME) as fd:  # An atime update may hang with the disk.
+                return os.read(fd, _FILE_BYTES + 1)
+        except FileNotFoundError:
+            return _CLEAR
+        except OSError as error:
+            if is_lack(error):
+                raise
+            return b""
 
     def _write(self, content: bytes) -> None:
         """Durably overwrite the flag file with `content`: in place if possible, which works on a full disk."""

@@ -17,6 +17,7 @@ from pathlib import Path
 
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.net.rpc import LineServer
+from farmd.base.threads import reserve_threads
 from farmd.config.mirror.reader import SOCKET, WANTED, load, preload
 from farmd.mirror.datapath.directories import set_watched
 from farmd.mirror.datapath.guard_mounts import close_replicas_on_failure
@@ -35,6 +36,7 @@ from farmd.model.runtime.events import MirrorEventType
 
 async def _run(folder: Path) -> None:
     """Run the agent of the mirror in `folder`, with its socket and watchdogs, until it stops."""
+    reserve_threads()
     take_next_layout(folder)
     config = load(folder)
     wall_offset_ns = core_settings(config).wall_offset_ns

@@ -31,6 +31,7 @@ from farmd.base import installed_code
 from farmd.base.clock import boot_ns, utc_text
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.durable import sync_folder
+from farmd.base.lack import has_threads
 from farmd.base.tasks import Tasks
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.findings.catalogue.agent import AGENT_STOPPED, ARBITER_FAILED, COMMAND_TIMED_OUT, RESYNC_FAILED
@@ -372,6 +373,8 @@ class Agent:
         """
         has_snapshot = await self.snapshot.make(command.before, self._stale_since_s(command.before))
         why_not = await self.own_files.set_aside(self.config.peer_timeout_s)
+        if not has_threads():  # A receiver that fails to start ends the connection, and the next try follows at once.
+            why_not = "it has run out of processes"
         self.secondary.why_not_receiving = why_not or str(self.snapshot.finding or "")
         self.secondary.receiving = has_snapshot and not self.secondary.why_not_receiving
 
@@ -392,7 +395,7 @@ class Agent:
 
     async def _warn_of_cut_off(self) -> None:
         """Publish a warning that names the programs which the coming unmount will cut off, if there are any."""
-        with contextlib.suppress(OSError, FarmError):  # The unmount must follow in any case.
+        with contextlib.suppress(OSError, FarmError, RuntimeError):  # The unmount must follow in any case.
             if cause := await asyncio.to_thread(who_is_cut_off, self.config, self.folder.resolve(), self.files.image):
                 text = f"{cause}. They get errors from now on, and lose what they have not written yet"
                 self.publish_event(do.PublishEvent(MirrorEventType.CUT_OFF, text, {}))

@@ -80,7 +80,7 @@ class Marking:
             value = json.dumps(asdict(command.marks)).encode()
             try:
                 await in_loose_thread(partial(write_slots, self._agent.folder / _FILE, value))
-            except OSError:  # The record is on the same disk, whose faults the status reports.
+            except (OSError, RuntimeError):  # The status reports a bad disk, and farmd a lack of threads.
                 if self._to_store.empty():
                     self._to_store.put_nowait(command)
                 await asyncio.sleep(MARK_S)

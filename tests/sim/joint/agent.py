@@ -37,7 +37,7 @@ from tests.sim.mirror.disk import MIRROR
 from tests.sim.mirror.network import Wire
 from tests.sim.mirror.storm import History
 from tests.sim.mirror.world import Host, Step, World
-from tests.sim.world import SECOND
+from tests.sim.world import SECOND, Violation
 
 if TYPE_CHECKING:
     from tests.sim.joint.server import Server
@@ -231,6 +231,8 @@ class SimAgent(agent.Agent):
         """Do the agent's part of a command. In a storm any command may be its last."""
         server, world = self.server, self.server.world
         if isinstance(command, do.StartServing):
+            if server.lacks_processes:
+                raise Violation("a replica is promoted that cannot be mounted")
             server.mounted_ns = world.now_ns
         elif isinstance(command, do.PublishEvent):
             self.publish_event(command)

@@ -227,3 +227,64 @@ def given_back_while_farmd_hangs(history: JointHistory) -> None:
     lost.other.order(lambda daemon: daemon.module.swap())
     history.wait(9)
     swap(history)  # farmd has woken, and has ended the application.
+
+
+def primary_runs_out(history: JointHistory) -> None:
+    """The primary can start no process. The standby takes over, and gets a standby again afterwards."""
+    lost = history.primary
+    lost.lacks_processes = True
+    history.commits(lost.other, within_s=8)
+    lost.lacks_processes = False
+    history.settle()
+
+
+def needs_no_processes(history: JointHistory) -> None:
+    """An application that passes its check serves on."""
+    primary = history.primary
+    primary.service.forks, primary.lacks_processes = False, True
+    history.wait(6)
+    history.commits(primary, within_s=1)
+
+
+def runs_out_and_loses_its_agent(history: JointHistory) -> None:
+    """The shortage is over before the standby's patience. The last primary still lets it go first."""
+    lost = history.primary
+    lost.service.forks, lost.lacks_processes = False, True
+    history.wait(1.5)
+    lost.crash(lost.agent_process)
+    lost.lacks_processes = False
+    history.commits(lost.other, within_s=12)
+    history.settle()
+
+
+def both_run_out(history: JointHistory) -> None:
+    """Neither server is better off, so the application is left running, and serves when the shortage ends."""
+    primary = history.primary
+    started_ns = primary.service.files_ns
+    primary.lacks_processes = primary.other.lacks_processes = True
+    history.wait(20)
+    primary.lacks_processes = primary.other.lacks_processes = False
+    assert primary.service.files_ns == started_ns, "the application was ended"
+    history.commits(primary, within_s=6)
+
+
+def standby_runs_out(history: JointHistory) -> None:
+    """The primary dies meanwhile. The standby takes over as soon as it can."""
+    lost = history.primary
+    lost.other.lacks_processes = True
+    history.wait(2)
+    lost.power_off()
+    history.wait(4)
+    lost.other.lacks_processes = False
+    history.commits(lost.other, within_s=6)
+
+
+def outlives_the_handover(history: JointHistory) -> None:
+    """The application cannot even be killed. Its server is needed again when the shortage ends."""
+    first = history.primary
+    first.service.outlives_kill = first.lacks_processes = True
+    history.commits(first.other, within_s=8)
+    history.wait(2)
+    first.other.power_off()
+    first.lacks_processes = False
+    history.commits(first, within_s=10)

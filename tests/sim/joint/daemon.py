@@ -21,6 +21,7 @@ from farmd.daemon.membership.tiebreaker import TiebreakerController
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules.pair import PrimaryStandby
 from farmd.daemon.modules.shares import ModuleShares
+from farmd.daemon.modules.shortage import ShortageMonitor
 from farmd.daemon.policy.eligibility import MODULE, unknown
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine_client import EngineClient
@@ -70,6 +71,7 @@ class SimDaemon:
             self._begin,
             shares.run,
             mirrors.run,
+            ShortageMonitor([self.keeper], tell).run,
             *([self.votes.run] if config.tiebreaker else []),
         ):
             process.start(work())
@@ -161,6 +163,7 @@ class _Mirrors(Mirrors):
 
     async def _launch(self, _: object) -> None:
         may_fail()
+        self._server.fork()
         await asyncio.sleep(self._server.world.random.uniform(0.05, 0.5))
         self._server.agent = self._server.agent or SimAgent(self._server)
 

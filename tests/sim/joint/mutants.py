@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from functools import partial
 from typing import Any
@@ -18,7 +18,10 @@ from farmd.cluster.protocol.tiebreaker import Tiebreaker, VoteRecord
 from farmd.cluster.protocol.values.settings import NEVER_NS, Settings
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules import replica
+from farmd.daemon.modules.pair import PrimaryStandby
 from farmd.daemon.modules.readiness import PairReadiness
+from farmd.daemon.modules.services import StraySweep
+from farmd.daemon.modules.shortage import ShortageMonitor
 from farmd.mirror.node.arbitration import arbiters
 from farmd.mirror.node.calls import AgentCalls
 from farmd.mirror.node.monitors.old_application import OldApplication
@@ -65,6 +68,10 @@ class JointMutant(StrEnum):
     NOT_TOLD = "takeover machine: the mirror is not told that the view has dropped its peer"
     LONELY = "takeover machine: a last primary that comes back alone waits for the other server"
     NOT_NEEDED = "takeover machine: a server on which the module is stopped keeps the newest data to itself"
+    STAYS_RUN_OUT = "farmd: a primary that fails its clients for lack of processes stays"
+    RESTARTS_RUN_OUT = "farmd: it restarts an application on a server that cannot start it"
+    PROMOTES_RUN_OUT = "takeover machine: a server that is out of processes is promoted"
+    NOT_SWEPT = "farmd: an application counts as ended although its stop has failed"
 
 
 _extend, _learn, _answer = Lease._extend, Tiebreaker._learn, Voter.answer
@@ -129,6 +136,14 @@ def _without_kill(self: TakeoverMachine, now_s: float, seen: PairSeen) -> list[P
 def _without_edge(self: TakeoverMachine, now_s: float, seen: PairSeen) -> list[PairCommand]:
     self._peer_was_there = False
     return _poll(self, now_s, seen)
+
+
+def _lacks_nothing(self: TakeoverMachine, now_s: float, seen: PairSeen) -> list[PairCommand]:
+    return _poll(self, now_s, replace(seen, lacking=""))
+
+
+async def _trusts_the_stop(self: StraySweep, **_: Any) -> None:
+    self.may_run = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -222,6 +237,21 @@ HUNTS: dict[JointMutant, Hunt] = {
     _M.LONELY: Hunt(_with((takeover, "BOOT_PATIENCE_S", 1e9)), JointHistory.lose_primary, Third.STORE, _STUCK),
     _M.NOT_NEEDED: Hunt(
         _with((TakeoverMachine, "_is_needed", lambda *_: False)), aimed.stopped_with_newest_replica, Third.STORE, _STUCK
+    ),
+    _M.STAYS_RUN_OUT: Hunt(
+        _with((PrimaryStandby, "_fails_for_lack", lambda _: False)), aimed.primary_runs_out, Third.NODE, _STUCK
+    ),
+    _M.RESTARTS_RUN_OUT: Hunt(
+        _with((ShortageMonitor, "_hold_restarts", lambda _: None)), aimed.both_run_out, Third.NODE, "was ended"
+    ),
+    _M.PROMOTES_RUN_OUT: Hunt(
+        _with((TakeoverMachine, "poll", _lacks_nothing)), aimed.standby_runs_out, Third.NODE, "cannot be mounted"
+    ),
+    _M.NOT_SWEPT: Hunt(
+        _with((StraySweep, "poll", _trusts_the_stop)),
+        aimed.outlives_the_handover,
+        Third.NODE,
+        "taken away and came back",
     ),
 }
 

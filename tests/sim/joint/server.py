@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import json
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -84,6 +85,10 @@ class SimService(ModuleProbe):
         """When the files that it has open were mounted; None: it does not run."""
         self.is_broken = False
         """It does not start."""
+        self.forks = True
+        """It needs a process for each client, as PostgreSQL does."""
+        self.outlives_kill = False
+        """Without systemctl, farmd finds no way to kill it."""
         self._watchers: list[asyncio.Event] = []
 
     @property
@@ -100,6 +105,7 @@ class SimService(ModuleProbe):
             self._watchers.pop().set()
 
     async def start(self, *_: object) -> None:
+        self._server.fork()
         await call(self._server.system, self._start, 60.0)
 
     async def _start(self) -> None:
@@ -114,9 +120,12 @@ class SimService(ModuleProbe):
             raise FarmError(NAME, "it ended with status 1", "See its log")
 
     async def stop(self, *_: object) -> None:
+        self._server.fork()
         await call(self._server.system, partial(self._stop, self._server.world.random.uniform(0.02, 0.4)), 60.0)
 
     async def kill(self, *_: object) -> None:
+        if self.outlives_kill:
+            self._server.fork()
         await call(self._server.system, partial(self._stop, 0.0), 60.0)
 
     async def _stop(self, takes_s: float) -> None:
@@ -128,6 +137,8 @@ class SimService(ModuleProbe):
         may_fail()
         if not self.runs:
             raise CheckFailed("it does not run")
+        if self.forks and self._server.lacks_processes:
+            raise CheckFailed("it closes connections")
         return "it runs"
 
     async def changed(self) -> None:
@@ -152,6 +163,7 @@ class Server:
         self.wants_vote = False
         self.has_slow_disk = False
         """Its agent takes long to say how the replica is."""
+        self.lacks_processes = False
         self.boots = self.mounted_ns = self.commit_ns = 0
         # On its disk:
         self.memory = ModuleMemory(group="sim")
@@ -182,6 +194,14 @@ class Server:
 
     def spawn(self) -> Process:
         return Process(self.world, self.host.clock, self)
+
+    def fork(self) -> None:
+        """farmd runs a program, such as systemctl."""
+        try:
+            if self.lacks_processes:
+                raise OSError(errno.EAGAIN, "no process")
+        except OSError as error:
+            raise FarmError("systemctl", "it cannot be run", "Wait") from error
 
     def power_on(self) -> None:
         if self.system is None:

@@ -14,6 +14,7 @@ from farmd.base.files.writer import PatientWriter
 from farmd.channel.keys import Keys
 from farmd.checks import watch
 from farmd.daemon.membership import tiebreaker
+from farmd.daemon.modules import shortage
 from farmd.daemon.modules.footprint import FootprintMonitor
 from farmd.daemon.modules.readiness import PairReadiness
 from farmd.daemon.network import firewall
@@ -49,6 +50,7 @@ async def _nothing(*_: object, **__: object) -> None:
 
 async def _show(_: str) -> SimpleNamespace:
     may_fail()
+    here().fork()
     return SimpleNamespace(runs=here().service.runs, used_ns=0, stop_s=0)
 
 
@@ -75,6 +77,8 @@ def surroundings(rng: random.Random) -> list[Patch]:
         (process, "Line", AgentLine),
         (process, "reap", _nothing),
         (process, "state_of", lambda _: "D" if rng.random() < 0.5 else "S"),
+        (shortage, "has_descriptors", lambda: True),
+        (shortage, "has_threads", lambda: not here().lacks_processes),
         # Files.
         (memory, "load", lambda _: here().memory),
         (memory, "save", _save),

@@ -22,6 +22,12 @@ def test_a_farmd_that_starts_ends_an_application_without_files_before_its_engine
     assert play(0, aimed.farmd_starts_as_secondary, Third.WITNESS).problem == ""
 
 
+@pytest.mark.parametrize("story", [aimed.needs_no_processes, aimed.runs_out_and_loses_its_agent])
+def test_a_server_out_of_processes_keeps_only_what_it_serves(story: Callable[[JointHistory], None]) -> None:
+    with formed(0, Third.NODE) as history:
+        story(history)
+
+
 @pytest.mark.long
 def test_whatever_happens_it_serves_again_by_itself_and_nothing_is_lost() -> None:
     with gone(TakeoverMachine, "state") as states:

@@ -14,6 +14,7 @@ import threading
 from collections.abc import Callable
 from dataclasses import asdict
 from pathlib import Path
+from queue import SimpleQueue
 from typing import Any
 
 from farmd.base.errors import FarmError, reason_and_file
@@ -41,6 +42,7 @@ class Mounting:
         self._send = send
         self._mounted: LogManager | None = None
         self._sending = Background("a resync", send)
+        self._checkpoints = SimpleQueue[LogManager]()
         self._attaching = threading.Lock()
         """A resync holds this lock while it attaches its stream.
 
@@ -109,7 +111,7 @@ class Mounting:
             case calls.PauseChanges():
                 self._fs.pause(command.ms)
             case calls.BeginCheckpoint():
-                threading.Thread(target=self._run_checkpoint, args=(self._log_manager,), daemon=True).start()
+                self._checkpoints.put(self._log_manager)
             case calls.ForgetSynced():
                 self._log_manager.may_forget(command.number)
             case calls.GetStats():
@@ -133,6 +135,8 @@ class Mounting:
         """
         if self._mounted is not None:
             raise ValueError("a directory is mounted already")
+        # Started now, because a node that has run out of processes must still be able to hand over.
+        threading.Thread(target=self._run_checkpoints, name="mirror-sync", daemon=True).start()
         self._excluded = settings.excluded
         # Opened before the mount, which may hide the directory.
         self._root = os.open(settings.backing, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -204,13 +208,14 @@ class Mounting:
         for path in paths:
             self._fs.look_up(path)
 
-    def _run_checkpoint(self, log_manager: LogManager) -> None:
-        """Sync both replicas, and send the agent `CheckpointDone` or `CheckpointFailed`. Runs in its own thread."""
-        try:
-            log_manager.checkpoint()
-            self._send(calls.CheckpointDone())
-        except FarmError as error:
-            self._send(calls.CheckpointFailed(str(error)))
+    def _run_checkpoints(self) -> None:
+        """Sync both replicas at each request, and send `CheckpointDone` or `CheckpointFailed`. Runs in a thread."""
+        while True:
+            try:
+                self._checkpoints.get().checkpoint()
+                self._send(calls.CheckpointDone())
+            except FarmError as error:
+                self._send(calls.CheckpointFailed(str(error)))
 
     def _run_resync(self, command: calls.SendResync, sock: socket.socket, stream: int) -> calls.WorkerEvent:
         """Send a resync from the activity log over `sock`, and return the event that reports its success or failure.
