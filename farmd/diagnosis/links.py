@@ -30,7 +30,6 @@ from farmd.findings.catalogue import (
     network,
     ocf,
     patching,
-    planned,
     probes,
     proxy,
     recovery,
@@ -79,7 +78,7 @@ def codes(*kinds: FindingKind) -> frozenset[str]:
 TAKEN_OUT = codes(members.NODE_DRAINED, members.NODE_LEAVING, members.NODE_LEFT)
 UNDER_WAY = codes(patching.PATCH_UNDER_WAY, runner.OPERATION_UNDER_WAY)
 PLANNED = TAKEN_OUT | UNDER_WAY | codes(
-    runner.OPERATION_WAITS, planned.SERVICE_STARTING,
+    runner.OPERATION_WAITS, health.SERVICE_STARTING,
     members.NODE_JOINING, traffic.NODE_RECOVERING, traffic.ROLL_UNDER_WAY, health.SERVICE_STOPPED,
     health.MODULE_STOPPED, mirrors.MIRROR_STOPPED, updates.APPLICATION_UPDATING,
 )
@@ -178,7 +177,7 @@ LINKS = (
     ),
     CausalLink(codes(mirrors.VOTER_UNREACHABLE, sync.SYNC_PEER_SILENT, upload_folders.UPLOADS_BEHIND), _LOSSY),
     # Planned operations
-    CausalLink(OF_A_START, codes(planned.SERVICE_STARTING), LinkScope.CLUSTER),
+    CausalLink(OF_A_START, codes(health.SERVICE_STARTING), LinkScope.CLUSTER),
     CausalLink(codes(traffic.ROLL_UNDER_WAY), UNDER_WAY, LinkScope.CLUSTER),
     CausalLink(codes(members.NODE_DRAINED), UNDER_WAY, LinkScope.DRAINER),
     # Shared paths

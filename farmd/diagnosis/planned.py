@@ -15,7 +15,7 @@ from farmd.diagnosis.clients import ServiceClients
 from farmd.diagnosis.cluster import AskedCluster, ObservedFinding
 from farmd.diagnosis.serving import Serving
 from farmd.findings.catalogue.balancing import CLIENTS_GET_ERRORS
-from farmd.findings.catalogue.planned import SERVICE_MOVING, SERVICE_STARTING, SERVICE_WAITS_FOR_MOVE
+from farmd.findings.catalogue.health import SERVICE_MOVING, SERVICE_STARTING, SERVICE_WAITS_FOR_MOVE
 from farmd.findings.finding import Finding
 from farmd.model.cluster.nodes import MemberState
 from farmd.model.gaps import PLANNED_S, GapCause

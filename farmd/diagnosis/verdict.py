@@ -16,11 +16,16 @@ from farmd.diagnosis.cluster import AskedCluster, ObservedFinding
 from farmd.diagnosis.outcomes import ServiceFate, fates, needed_voters
 from farmd.diagnosis.rules import single_replicas
 from farmd.diagnosis.serving import Serving
-from farmd.findings.catalogue.health import NO_TAKEOVER, NODE_UNAVAILABLE, SERVICE_DOWN, SERVICE_STOPPED
+from farmd.findings.catalogue.health import (
+    NO_TAKEOVER,
+    NODE_UNAVAILABLE,
+    SERVICE_DOWN,
+    SERVICE_STARTING,
+    SERVICE_STOPPED,
+)
 from farmd.findings.catalogue.members import NO_SPARE_VOTE, NO_TIEBREAKER, ONE_VOTER
 from farmd.findings.catalogue.mirrors import VOTER_IS_NEW
 from farmd.findings.catalogue.modules import NO_AUTOMATIC_FAILOVER, STANDBY_TEST_FAILED
-from farmd.findings.catalogue.planned import SERVICE_STARTING
 from farmd.findings.catalogue.sync import SYNC_LOCAL_CHANGE
 from farmd.findings.catalogue.traffic import ROLL_UNDER_WAY
 

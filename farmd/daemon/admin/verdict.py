@@ -30,8 +30,7 @@ from farmd.daemon.runtime.routes import ApiRoute, NoBody
 from farmd.daemon.runtime.state_file import StateFile
 from farmd.diagnosis import ClusterDiagnosis, ServiceState, diagnose, nodes_to_ask
 from farmd.findings.catalogue.api import WRONG_TYPE
-from farmd.findings.catalogue.health import SERVICE_DOWN
-from farmd.findings.catalogue.planned import SERVICE_STARTING
+from farmd.findings.catalogue.health import SERVICE_DOWN, SERVICE_STARTING
 from farmd.findings.catalogue.traffic import MODULE_UNSERVED
 from farmd.findings.catalogue.unasked import NODE_UNASKED
 from farmd.model.answers import CauseData, ClusterVerdict, FarmStatus, Operation

@@ -3,6 +3,7 @@
 
 from farmd.base.errors import FarmError
 from farmd.findings.finding import error, refusal, warning
+from farmd.model.gaps import PLANNED_S
 
 
 class Unhealthy(FarmError):
@@ -61,6 +62,14 @@ SERVICE_DOWN = error(
     "See the problems in `farmctl status`, and `farmctl events`",
     runbook="vip-silent",
 )
+SERVICE_STARTING = warning(
+    "service-starting",
+    "service {group} is starting",
+    f"Wait, or run `farmctl status --wait`. It counts as down when its clients have waited for {PLANNED_S:g} s",
+    runbook="module-restarts",
+)
+SERVICE_MOVING = SERVICE_STARTING.variant(text="service {group} is being moved or restarted")
+SERVICE_WAITS_FOR_MOVE = SERVICE_STARTING.variant(text="service {group} pauses while {moved} is moved or restarted")
 
 # ---- a command of farmctl has found that something is not healthy ----
 

@@ -20,7 +20,8 @@ from tests.unit.console.stage import NODES, Cluster, close_website, dead, visit_
         ({"slow": ["node2"], "clients": 1, "slow_ms": 500}, None, []),
         ({"failing": NODES}, "down", [("down", "clients-get-errors", *NODES)]),
         ({"failing": NODES[:3]}, "at-risk", [("at-risk", "clients-get-errors", *NODES[:3])]),
-        ({"failing": NODES, "clients": 1}, None, [("warning", "clients-get-errors", *NODES)]),
+        ({"failing": NODES[:3], "clients": 1}, None, [("warning", "clients-get-errors", *NODES[:3])]),
+        ({"failing": NODES, "clients": 1}, "at-risk", [("at-risk", "clients-get-errors", *NODES)]),
     ],
 )
 def test_real_clients_count_though_all_checks_pass(visits, state, expected):
