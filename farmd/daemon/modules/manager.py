@@ -412,6 +412,7 @@ class ModuleManager(Controller):
         for name, supervisor in self.supervisors.items():
             if (colocation := supervisor.placement.colocation) and colocation.finding:
                 findings.append(colocation.finding)
+            findings += supervisor.findings()
             not_run = supervisor.checks.not_run()
             findings += [CHECK_NOT_RUN(module=name, check=check, cause=cause) for check, cause in not_run.items()]
             blind = supervisor.checks.redirect_only_checks()
@@ -619,7 +620,7 @@ class ModuleManager(Controller):
             supervisor.displayed_state[0]
         ):  # For display only: other modules must go on.
             data["state"], data["readiness"] = ModuleState.WAIT, Readiness.TRANSIENT
-        if data["trouble"] and pair is not None and pair.is_standby():
+        if data["trouble"] and not data.get("way_out") and pair is not None and pair.is_standby():
             where = f"on this node. If it is in a replicated file, fix it on {pair.peer}"
             data["way_out"] = f"Fix that {where}. Then run `farmctl module start {name}` here"
         return data

@@ -47,6 +47,7 @@ from farmd.model.libvirt_needs import GUEST_CHECK
 from farmd.model.runtime.resources import ResourceState
 from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.supervisor import ModuleSupervisor
+from farmd.modules.workers import WORKER_RESTART
 from farmd.stories.book import FAILURES, MIRROR_ENDS
 
 _DECISIONS = 50
@@ -237,7 +238,7 @@ def decisions(events: Iterable[EventData]) -> dict[str, list[DecisionData]]:
         name = data.get("mirror") if kind in MIRROR_ENDS else data.get("module")
         is_command = kind.startswith("module.") and kind.endswith("_requested")
         default_cause = f"{data.get('by', 'somebody')} ordered it" if is_command else event["text"]
-        if name and (kind in (*FAILURES, *MIRROR_ENDS) or is_command):
+        if name and (kind in (*FAILURES, *MIRROR_ENDS, WORKER_RESTART) or is_command):
             by_module[name].append(
                 DecisionData(
                     at=event["at"],
