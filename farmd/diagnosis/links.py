@@ -35,6 +35,7 @@ from farmd.findings.catalogue import (
     recovery,
     resync,
     runner,
+    shortage,
     sync,
     timers,
     traffic,
@@ -115,7 +116,7 @@ WITHOUT_VOTE = AWAY | codes(
 
 _NO_AGENT = AWAY | codes(mirrors.MIRROR_STOPPED, mirrors.MIRROR_DOWN, mirrors.MIRROR_SILENT)
 MIRROR_BROKEN = _NO_AGENT | _LOSSY | codes(
-    members.NODE_JOINING, members.NO_LEASE,
+    members.NODE_JOINING, members.NO_LEASE, shortage.NODE_RUN_OUT,
     mirrors.SPLIT_BRAIN, mirrors.MIRROR_DISK_FULL, mirrors.MIRROR_IMAGE_FULL, mirrors.MIRROR_TROUBLE, agent.DISK_HANGS,
     agent.DISK_FAILED, agent.REPLICA_FULL, agent.REPLICA_UNWRITABLE, host.MIRROR_PORT_CLOSED,
     mirror_changes.STANDBY_KEEPS_LAYOUT, resync.OWN_FILES_IN_THE_WAY, recovery.RESTORE_UNFINISHED,
@@ -199,6 +200,11 @@ LINKS = (
     CausalLink(codes(access_logs.ACCESS_LOG_SILENT), _UNREAD_LOG, is_repetition=True),
     CausalLink(codes(footprint.WRITES_NOT_MIRRORED), codes(modules.DATA_NOT_MIRRORED), is_repetition=True),
     CausalLink(codes(modules.STANDBY_STOPPED), _LOSSY | codes(traffic.NETWORK_CUT_OFF), is_repetition=True),
+    CausalLink(codes(modules.STANDBY_STOPPED), codes(shortage.NODE_RUN_OUT), is_repetition=True),
+    CausalLink(codes(
+        modules.CHECK_NOT_RUN, modules.OLD_APPLICATION_RUNS, mirrors.MIRROR_DOWN, mirrors.MIRROR_SILENT,
+        sync.SYNC_AGENT_DOWN,
+    ), codes(shortage.NODE_RUN_OUT)),
     CausalLink(codes(modules.STANDBY_TEST_FAILED), codes(modules.STANDBY_LACKS_SERVICE), is_repetition=True),
     CausalLink(codes(health.MODULE_STOPPED), TAKEN_OUT | codes(health.SERVICE_STOPPED)),
     CausalLink(codes(modules.STANDBY_STOPPED), TURNED_OFF | codes(recovery.RESTORE_UNFINISHED)),
