@@ -25,7 +25,7 @@ class ModuleSeen:
     stands_by: bool = False
     has_failed: bool = False
     is_unwell: bool = False
-    """The last poll of a check has failed. That is usual during a start."""
+    """The last poll of a check has failed, and no planned work explains it. That is usual during a start."""
 
 
 @dataclass(frozen=True, slots=True)

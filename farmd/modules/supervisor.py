@@ -472,6 +472,11 @@ class ModuleSupervisor:
         return self._is_rolled
 
     @property
+    def is_worked_on(self) -> bool:
+        """Whether planned work may make the application's checks fail: a roll, a restart or a package's update."""
+        return self._is_rolled or self._planned_restarts > 0 or self.placement.is_updated()
+
+    @property
     def is_stopping(self) -> bool:
         """Whether farmd waits for a service of the module to stop, as for a worker that finishes its job."""
         return self._application.is_stopping

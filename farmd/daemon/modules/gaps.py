@@ -81,7 +81,7 @@ class ModuleGaps(Controller):
             runs=machine.runs,
             stands_by=supervisor.displayed_state[0] is ModuleState.SECOND,
             has_failed=bool(machine.failure or (machine.runs and (supervisor.cause or supervisor.placement.cut_off))),
-            is_unwell=supervisor.checks.verdict()[0] is False,
+            is_unwell=supervisor.checks.verdict()[0] is False and not supervisor.is_worked_on,
         )
         self._book.observe(name, seen, _now_s())
         if self._book.gaps.get(name) != before:
