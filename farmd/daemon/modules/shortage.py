@@ -39,6 +39,7 @@ class ShortageMonitor(Controller):
             self._held_restarts.close()
             for supervisor in self._supervisors:
                 supervisor.end_pause()
+                supervisor.workers.retry_now()
         return StepResult([NODE_RUN_OUT(lacking=shortage.lacking)] if shortage.is_lasting else [])
 
     def _hold_restarts(self) -> None:

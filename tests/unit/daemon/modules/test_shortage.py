@@ -6,7 +6,7 @@ import errno
 import os
 import socket
 import time
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
@@ -17,6 +17,7 @@ from farmd.base.threads import reserve_threads
 from farmd.checks.probe import CheckFailed
 from farmd.checks.service import ServiceCheck
 from farmd.daemon.modules.job_freezer import JobFreezer
+from farmd.daemon.modules.shortage import ShortageMonitor
 from farmd.host import cgroups, command, systemd
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.modules.memory import MemoryFile
@@ -42,6 +43,20 @@ def test_a_shortage_lasts_through_single_good_tries(tries, is_short, is_lasting)
         shortage.record_try(second, "processes" if outcome == "x" else "")
 
     assert (bool(shortage.lacking), shortage.is_lasting) == (is_short, is_lasting)
+
+
+async def test_restarts_are_held_during_a_shortage_and_hurried_after_it(monkeypatch):
+    supervisor = MagicMock(config=Mock(has_one_owner=False))
+    held = supervisor.planned_restart.return_value
+    monitor = ShortageMonitor([supervisor], Mock())
+
+    with no_descriptors():
+        await monitor.step()
+    assert (held.__enter__.call_count, held.__exit__.call_count, supervisor.end_pause.call_count) == (1, 0, 0)
+    monkeypatch.setattr("farmd.daemon.modules.shortage.time", Mock(monotonic=lambda: time.monotonic() + 10))
+    await monitor.step()
+
+    assert [call.call_count for call in (held.__exit__, supervisor.end_pause, supervisor.workers.retry_now)] == [1] * 3
 
 
 async def test_work_for_threads_is_done_once_although_no_thread_starts():
