@@ -20,6 +20,8 @@ FROZEN_S = 6.0
 """A profiler or a checkpoint may stop a process for a moment."""
 OVERDUE_S = 2.0
 """After the whole server has stood still, the `health` command gets this long to pass."""
+_LAUNCH_S = 120.0
+_LAUNCHER = " -m farmd.apps.launch "
 _POLL_S = 1.0
 
 
@@ -41,10 +43,12 @@ class WorkingServiceCheck(ServiceCheck):
         if self._is_frozen_by_farmd():
             return message
         now_s = time.monotonic()
-        note = self._note()
         faults = {sign: (FROZEN_S, text) for sign, text in self._freezes().items()}
+        if is_launching := self._is_launching():
+            faults[self._pid] = (_LAUNCH_S, "has not come to its command")
+        note = self._note()
         if note is not None and note.until_ms < 1000 * now_s:
-            faults[note.until_ms] = (OVERDUE_S, f"fails its health check, which {_last_result(note)}")
+            faults["overdue", note.until_ms] = (OVERDUE_S, f"fails its health check, which {_last_result(note)}")
         self._signs = {sign: before.get(sign, now_s) for sign in faults}
         if faults:
             self._again_s = _POLL_S
@@ -53,6 +57,8 @@ class WorkingServiceCheck(ServiceCheck):
         for sign, (patience_s, text) in faults.items():
             if now_s - self._signs[sign] >= patience_s:
                 raise CheckFailed(f"{self._unit} {text}")
+        if is_launching:
+            raise StillStarting(f"{self._unit} is starting")
         if note is not None and not note.has_passed:
             self._again_s = _POLL_S
             raise StillStarting(f"{self._unit} has not passed its health check yet, which {_last_result(note)}")
@@ -63,6 +69,11 @@ class WorkingServiceCheck(ServiceCheck):
         with suppress(TimeoutError):
             async with asyncio.timeout(self._again_s):
                 await super().changed()
+
+    def _is_launching(self) -> bool:
+        """Return whether a worker's process is still the launcher, so that it may yet get a `health` command."""
+        process = processes.find(self._pid) if self._note_file else None
+        return process is not None and _LAUNCHER in process.command
 
     def _note(self) -> HealthNote | None:
         """Return what the `health` command of the running worker has last said; None if it has none."""

@@ -128,9 +128,10 @@ class ModuleSupervisor:
         loops.restore(list(self._file.now.loops), time.monotonic())
         has_web_and_workers = bool(self.checks.of_workers and services_to_restart(config, ()))
         self.machine = ModuleMachine(config.mode, loops, gives_up=config.gives_up, pauses_in_place=has_web_and_workers)
-        runner = self._application
+        self.lone_starts = 0
+        """Counts the starts of single services, which leave `since` as it is."""
         worker_calls = WorkerCalls(
-            outside.emit, runner.end_unhealthy, runner.start_service, self._may_start, self._count_worker
+            outside.emit, self._application.end_unhealthy, self._start_worker, self._may_start, self._count_worker
         )
         self.workers = WorkerKeeper(config, self.checks, worker_calls)
         self.machine.failure = self._file.now.trouble
@@ -358,6 +359,7 @@ class ModuleSupervisor:
                 yield
         finally:
             self._planned_restarts -= 1
+            self.lone_starts += 1
             if self.has_begun and not self._planned_restarts:
                 self._begin_checks_anew()
 
@@ -597,6 +599,11 @@ class ModuleSupervisor:
     def _may_start(self) -> bool:
         """Return whether farmd may start what has failed. In a pause or an update the files may be half restored."""
         return not (self.is_paused or self.placement.is_updated())
+
+    async def _start_worker(self, unit: str) -> None:
+        await self._application.start_service(unit)
+        self.lone_starts += 1
+        self._call_subscribers()  # The fence may not know its control group yet.
 
     def _count_worker(self, cause: str) -> bool:
         """Count a worker's failure if a person has set a limit, and return whether that has stopped the module."""

@@ -113,12 +113,11 @@ def test_its_clients_are_served_whatever_happens_to_it(lab: Lab, ready: Ready) -
         spoil = f"cp {ready.file} /var/tmp/good; echo '{ready.mistake}' >> {ready.file}; systemctl daemon-reload"
         sh(lab, here, spoil)
         signal_server(lab, here, port, "KILL")
-        Farm(lab).wait("it gave up", lambda: bool(lab.api(here).module(name).data["trouble"]), seconds=120)
-        given_up = time.time_ns()
+        Farm(lab).wait("it pauses", lambda: lab.api(here).module(name).data["fails"], seconds=120)
+        paused = time.time_ns()
         wait_answered(lab, clients)
-        assert {one.fate for one in clients.since(given_up)} == {Fate.ANSWERED}
+        assert {one.fate for one in clients.since(paused)} == {Fate.ANSWERED}
         sh(lab, here, f"mv /var/tmp/good {ready.file}; systemctl daemon-reload")
-        ctl(lab, here, "module", "start", name)
         wait_serving(lab, name, *NODES)
 
 

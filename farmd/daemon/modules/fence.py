@@ -24,7 +24,7 @@ class ApplicationGroups:
         """Prepare the search. With `is_own`, leave out the units that a check only watches."""
         self._supervisor, self._is_own = supervisor, is_own
         self._folders: dict[str, Path] = {}
-        self._asked: tuple[str, bool | None] | None = None
+        self._asked: tuple[str, bool | None, int] | None = None
 
     async def folders(self) -> list[Path]:
         """Return the control groups of the module's scripts and containers, and of its units that have run.
@@ -32,7 +32,8 @@ class ApplicationGroups:
         Raises KernelError on a host without cgroup v2.
         """
         supervisor = self._supervisor
-        if self._asked != (start := (supervisor.since, supervisor.serving)):  # Once for each start: systemd is slow.
+        start = (supervisor.since, supervisor.serving, supervisor.lone_starts)
+        if self._asked != start:  # Once for each start: systemd is slow.
             self._asked = start
             units = supervisor.config.own_units if self._is_own else supervisor.config.units
             for unit in set(units) - self._folders.keys():
