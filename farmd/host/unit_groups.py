@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -41,16 +40,5 @@ class UnitGroups:
                 return
 
     def _search(self, unit: str) -> None:
-        if systemd.present():
-            for folder in _groups_named(f"{unit.removesuffix('.service')}.service", cgroups.mount()):
-                self._folders[unit] = folder
-
-
-def _groups_named(name: str, parent: Path) -> Iterator[Path]:
-    """Yield the control groups `name` below `parent`. Only slices are searched: a container has units of its own."""
-    with may_be_gone():
-        for entry in parent.iterdir():
-            if entry.name == name:
-                yield entry
-            elif entry.suffix == ".slice":
-                yield from _groups_named(name, entry)
+        if systemd.present() and (folder := cgroups.folder_of_service(unit)):
+            self._folders[unit] = folder

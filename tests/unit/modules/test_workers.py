@@ -180,6 +180,7 @@ async def test_a_stop_on_a_node_without_processes_still_kills(make, units, monke
     for folder in (own, foreign):
         folder.mkdir(parents=True)
     monkeypatch.setattr(cgroups, "mount", lambda: tmp_path)
+    monkeypatch.setattr(cgroups, "group_of", lambda _: "/init.scope")
     monkeypatch.setattr(systemd, "present", lambda: True)
     for name in ("stop", "kill"):
         monkeypatch.setattr(systemd, name, lack)
