@@ -67,6 +67,15 @@ def shares(shop, node, group):
     return next(share["buckets"] for share in member["groups"] if share["group"] == group)
 
 
+def replica(shop, node):
+    return next(iter(shop.check(node)[1].get("mirrors", ())), {})
+
+
+def is_in_sync_anew(shop, node, old_generation):
+    now = replica(shop, node)
+    return now.get("in_sync") and now["generation"] != old_generation
+
+
 def test_clients_database_and_workers_leave_a_primary_that_loses_large_frames(shop):
     lossy = shop.primary()
     with Customers(shop) as customers:
@@ -82,13 +91,15 @@ def test_clients_database_and_workers_leave_a_primary_that_loses_large_frames(sh
 
 
 @pytest.mark.parametrize("ahead_days", [1000, -400])
-def test_a_wrong_clock_on_the_primary_is_named_and_stops_no_switchover(shop, ahead_days):
+def test_a_wrong_clock_on_the_primary_is_named_and_stops_no_failover(shop, ahead_days):
     wrong = shop.primary()
     with Customers(shop) as customers, misfortunes.wrong_clock(shop, wrong, ahead_days * 86400):
         wait(shop, "status fails", lambda: all(shop.check(node)[0] == 3 for node in shop.nodes))
         wait_red(shop, ("clock-wrong", wrong))
         assert customers.failures(time.monotonic() - 10) == []
-        must(shop, wrong, "systemctl", "stop", "farm-mirror@db")  # Its new connections must pass TLS.
+        generation = replica(shop, wrong)["generation"]
+        must(shop, wrong, "systemctl", "kill", "--signal", "KILL", "farm-mirror@db")  # New connections must pass TLS.
+        wait(shop, "both replicas are in sync", lambda: is_in_sync_anew(shop, wrong, generation))
         wait_served(shop, customers)
 
 
@@ -102,6 +113,18 @@ def test_a_reporter_without_farm_web_is_a_problem_on_every_node(shop):
         finally:
             must(shop, "node1", "systemctl", "start", "farm-web")
         assert customers.failures(began_s) == []
+
+
+def test_a_standby_that_is_cut_off_from_an_unasked_primary_is_not_offered_for_promotion(shop):
+    primary = shop.primary()
+    chain = "type filter hook input priority 0; tcp dport { 4807, 7800 } drop; tcp sport 7800 drop;"
+    with Customers(shop) as customers:
+        must(shop, primary, "nft", f"table inet test {{ chain closed {{ {chain} }}; }}")
+        try:
+            wait_red(shop, ("node-cannot-be-asked", primary))
+            wait_served(shop, customers)
+        finally:
+            must(shop, primary, "nft", "delete table inet test")
 
 
 def test_nobody_is_taken_out_if_all_nodes_lose_large_frames(shop):

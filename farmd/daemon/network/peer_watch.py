@@ -78,6 +78,7 @@ class PeerWatch(Controller):
             names = self._record.to_ask(list(ring), self._doubted)
             replies = await asyncio.gather(*(self._ask(ring[name]) for name in names))
             self._record.record(dict(zip(names, replies, strict=True)), now_s)
+            self._nodes.far_clocks_s = self._record.far_clocks_s
         self._doubted.clear()
         findings = list(self._record.findings(asyncio.get_running_loop().time()))
         return StepResult(findings, [{"node": node} for node in self._record.failing])

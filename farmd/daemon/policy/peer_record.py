@@ -81,6 +81,12 @@ class PeerRecord:
         """Whether this node and those that it asks get each other's status."""
         return not self._failing_since_s and not any(reply.misses_me for reply in self._replies.values())
 
+    @property
+    def far_clocks_s(self) -> dict[str, float]:
+        """The nodes that have refused for the difference of the clocks, and how far theirs are ahead."""
+        refusals = ((node, reply) for node, reply in self._replies.items() if reply.obstacle is Obstacle.CLOCK)
+        return {node: reply.ahead_s for node, reply in refusals if reply.ahead_s is not None}
+
     def to_ask(self, ring: Sequence[str], doubted: Collection[str]) -> list[str]:
         """Return the nodes to ask now. `ring` has the others that send heartbeats, beginning with the next one.
 

@@ -58,7 +58,7 @@ class SizeRecord:
 
     @property
     def lost_with(self) -> dict[NodeId, int]:
-        """The peers with which a size has been lost for a while, and that size."""
+        """The peers with which a size has been lost for long, with neither end known to be at fault, and the size."""
         return {node: size for node, (rounds, size) in self._losses.items() if rounds >= _ROUNDS_BETWEEN}
 
     def record(self, now_s: float, common_bytes: int, lost_bytes: Mapping[SizedPeer, int]) -> None:
@@ -66,14 +66,15 @@ class SizeRecord:
 
         Only `common_bytes`, the smallest MTU on the link, compares nodes: one with jumbo frames is no worse for them.
         """
-        losses = {}
-        for peer, size in lost_bytes.items():
-            if size:
-                losses[peer.node] = (self._losses.get(peer.node, (0, 0))[0] + 1, size)
-        self._losses = losses
         failed = [peer for peer, size in lost_bytes.items() if 0 < size <= common_bytes]
         self._passes = len(failed) < len(lost_bytes)
         is_worse = len(failed) > 1 and any(peer.large_frames is LargeFrames.PASS for peer in failed)
+        losses = {}
+        for peer, size in lost_bytes.items():
+            # Else a loss that is explained would show as one between two nodes, for a moment after the repair.
+            if size and not is_worse and peer.large_frames is not LargeFrames.LOST_ALONE:
+                losses[peer.node] = (self._losses.get(peer.node, (0, 0))[0] + 1, size)
+        self._losses = losses
         self._rounds_alone = self._rounds_alone + 1 if is_worse else 0
         if self._passes:
             self._alone_until_s = -inf

@@ -74,6 +74,8 @@ class ClusterNodes(Controller):
         """Connections that can be used again, and since when, by node."""
         self.on_unanswered: Callable[[str], None] = lambda _: None
         """Called with the name of a node that could not be reached, or has not answered in time."""
+        self.far_clocks_s: Mapping[str, float] = {}
+        """The nodes that refuse requests for the difference of the clocks, and how far theirs are ahead."""
 
     @property
     def others(self) -> list[str]:

@@ -66,7 +66,7 @@ PASS_UNCHECKABLE = PASS_OF_OTHER_KEY.variant(
 PASS_EXPIRED = refusal(
     "pass-expired",
     "your access pass",
-    "it is {age_h:.1f} h old by this node's clock",
+    "the clocks of the two nodes are {age_h:.1f} h apart, or the request is that old",
     "Log in again; between nodes: set their clocks (`timedatectl`)",
     raises=NotPermitted,
 )

@@ -47,6 +47,8 @@ def lossy(*nodes, most=1400):
 def test_only_the_nodes_that_lose_large_frames_go_out_and_they_return(count, bad):
     link = Link([1500] * count)
     assert link.run(lossy(*bad), 5) == link.ever_out == set(bad)
+    link.run(lossy(*bad))
+    assert not any(record.lost_with for node, record in link.records.items() if node not in bad)
     assert link.run(lossy(), 1) == set()
 
 
