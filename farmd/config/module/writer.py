@@ -145,6 +145,8 @@ def _top_lines(module: ModuleConfig) -> list[str]:
     keys: dict[str, Any] = {}
     for part in filter(None, (module, module.guard, module.pair)):
         keys |= written_keys(ModuleFile, part)
+    if module.gives_up and "loop_interval" not in keys:  # Also its default means something if it is stated.
+        keys["max_loop"] = module.guard.max_loop
     lines, tables = [], []
     for name in ModuleFile.model_fields:
         if name not in keys or name in tables_of(ModuleFile):

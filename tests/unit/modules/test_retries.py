@@ -8,6 +8,7 @@ import pytest
 
 from farmd.base.clock import boot_id
 from farmd.config.module.values import ModuleAction, ModuleMode
+from farmd.config.module.writer import render_module
 from farmd.daemon.modules.status import data_of, module_findings
 from farmd.daemon.runtime.events import EventLog
 from farmd.modules import memory, retries
@@ -183,3 +184,9 @@ async def test_a_config_script_that_has_failed_is_run_again(make, monkeypatch, t
     (tmp_path / "back").touch()
     await until(lambda: supervisor.serving)
     await end(supervisor)
+
+
+@pytest.mark.parametrize("keys", ["", "max_loop = 3", 'loop_interval = "1d"'])
+def test_a_module_that_is_written_anew_keeps_the_meaning_of_its_limit(make, keys):
+    written = render_module(make(f'services = ["nginx"]\n{keys}').config)
+    assert make(written).config.gives_up is bool(keys)
