@@ -148,16 +148,20 @@ class WorkerKeeper:
                 is_problem = streak.mended_in_s(now_s) == inf and now_s - streak.began_s > _QUIET_S
             else:
                 is_problem = streak.mended_in_s(now_s) > 0
-            if is_problem:
-                yield self._finding(worker, outlook(worker.next_try_s - now_s, is_started=worker.restarting is None))
+            if self._checks.states().get(worker.check.resource) is ResourceState.DOWN and not self._calls.may_start():
+                cause = self._checks.last_messages()[worker.check.resource]
+                yield self._finding(worker, cause, "the next try waits for the end of the module's pause")
+            elif is_problem:
+                next_step = outlook(worker.next_try_s - now_s, is_started=worker.restarting is None)
+                yield self._finding(worker, streak.cause, next_step)
 
-    def _finding(self, worker: _Worker, outlook_text: str) -> Finding:
+    def _finding(self, worker: _Worker, cause: str, outlook_text: str) -> Finding:
         return WORKER_FAILS(
             module=self._config.name,
             application=self._application,
             worker=worker.unit.removeprefix(layout.unit(self._application, "worker-")),
             check=worker.check.resource,
-            cause=worker.streak.cause,
+            cause=cause,
             outlook=outlook_text,
         )
 
@@ -226,7 +230,7 @@ class WorkerKeeper:
             return
         if self.move(f"{shortage}: {streak.cause}" if shortage else streak.cause):
             moves.take(now_s)
-            self._left = self._finding(worker, "another node tries it"), now_s + ASIDE_S
+            self._left = self._finding(worker, streak.cause, "another node tries it"), now_s + ASIDE_S
 
 
 def outlook(next_try_in_s: float, *, is_started: bool) -> str:

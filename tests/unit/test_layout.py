@@ -69,7 +69,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "libvirt": COMMON | {"filter", "host"},
     "sync": COMMON | {"channel", "client", "trees", "host", "operations", "apps", "compose", "uploads.names"},
     "checks": COMMON | {"host", "apps", "compose", "libvirt"},
-    "modules": COMMON | {"host", "checks", "libvirt", "apps.layout"},
+    "modules": COMMON | {"host", "checks", "libvirt", "apps"},
     "proxy": COMMON | {"host", "checks", "balancing", "apps", "uploads.names"},
     "access": COMMON,
     "stories": COMMON,

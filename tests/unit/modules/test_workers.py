@@ -112,6 +112,18 @@ async def test_a_stop_ends_the_tries(make, units):
     await end(supervisor)
 
 
+async def test_a_pause_keeps_a_failed_worker_stopped_and_is_no_excuse(make, units):
+    supervisor = await begun(make, WEB, MAIL)
+    supervisor.pause(True)
+    break_unit(units, supervisor, MAIL)
+    units.broken.clear()
+    await until(lambda: failing(supervisor))
+    assert units.running == {WEB}
+    supervisor.pause(False)
+    await until(lambda: MAIL in units.running)
+    await end(supervisor)
+
+
 async def test_a_limit_that_a_person_has_set_counts_for_workers(make, units):
     supervisor = await begun(make, MAIL, keys='mode = "light"\nmax_loop = 2')
     break_unit(units, supervisor, MAIL)
