@@ -16,7 +16,7 @@ from urllib.parse import quote
 from starlette.requests import Request
 
 from farmd.base.clock import utc_text
-from farmd.base.errors import FarmError, reason
+from farmd.base.errors import FarmError, NotPermitted, reason
 from farmd.base.files.durable import replace_file
 from farmd.client import Answer
 from farmd.compat.stories import completed_story
@@ -226,7 +226,9 @@ class Stories(Controller):
 
     async def send_pending_verdict(self) -> None:
         """Send the story of the last verdict change if no recipient has accepted it yet. Retries back off."""
-        if (story := self._unsent_change) is None or _now_ms() < self._send_again_ms:
+        if (story := self._unsent_change) is None:
+            return
+        if utc_ms(story["at"]) <= _now_ms() < self._send_again_ms:  # Before the story, the clock was set back.
             return
         if await self._send(story):
             self._unsent_change = None
@@ -282,7 +284,12 @@ class Stories(Controller):
         async def ask(node: str, ahead_ms: int) -> TestimonyData:
             path = f"/v1/testimony?since={max(since_ms + ahead_ms, 0)}&until={until_ms + ahead_ms}"
             asked_ms = _now_ms()
-            testimony = cast(TestimonyData, (await self._nodes.call(node, "GET", path, within_s=_ANSWER_S)).data)
+            try:
+                testimony = cast(TestimonyData, (await self._nodes.call(node, "GET", path, within_s=_ANSWER_S)).data)
+            except NotPermitted:  # Without the clocks, a story that is dated years ahead would stay the last one.
+                if node in self._nodes.far_clocks_s:
+                    self._clocks[node] = round(1000 * self._nodes.far_clocks_s[node])
+                raise
             self._clocks[node] = int(testimony["now_ms"]) - (asked_ms + _now_ms()) // 2
             return testimony
 

@@ -15,6 +15,7 @@ from farmd.diagnosis import diagnose
 from farmd.findings.catalogue.api import NO_SUCH_PATH
 from farmd.findings.catalogue.network import STATE_DISK_FULL
 from farmd.findings.catalogue.other_systems import MAIL_NOT_SENT
+from farmd.findings.catalogue.unasked import NODE_UNASKED
 from farmd.model.cluster.nodes import Role
 from tests.unit.console.stage import NODES, Cluster, visit_website
 
@@ -183,3 +184,15 @@ async def test_a_node_that_has_stood_in_drops_its_verdict_when_the_reporter_is_b
     await nodes.run(5)
 
     assert await nodes.state_at("node2") == ("served", True)
+
+
+async def test_the_next_node_stands_in_for_a_reporter_that_cannot_be_asked(tmp_path, monkeypatch):
+    nodes = Keepers(tmp_path, monkeypatch)
+    await nodes.run(20)
+    nodes.unreachable.add("node1")
+    del nodes.keepers["node1"]
+    nodes.cluster.said["node2"]["problems"].append(NODE_UNASKED(peer="node1", cause="it hangs").as_problem())
+    await nodes.run(10)
+    assert await nodes.state_at("node3") == ("at-risk", False)
+    await nodes.run(80)
+    assert [author for author, _ in nodes.sent] == ["node2"]
