@@ -163,6 +163,8 @@ def _gravest_finding(module: ModuleData, weighted: Collection[str], *, is_in_for
     failing = [check for check in module["checks"] if check["state"] == "down" and not check.get("untried")]
     if module["wanted"] and (cause := next((check["text"] for check in failing if check["resource"] in weighted), "")):
         return (OWNER_CHECK_FAILS if module["serving"] else STANDBY_CHECK_FAILS)(module=name, cause=cause)
+    workers = module["application"]["workers"].values() if "application" in module else ()
+    failing = [check for check in failing if check["resource"] not in workers]  # These have a finding of their own.
     return CHECK_FAILS(module=name, cause=failing[0]["text"]) if module["serving"] and failing else None
 
 

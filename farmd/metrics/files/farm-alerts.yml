@@ -294,7 +294,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: An application fails again and again.
-          description: '{{ $labels.node }} of cluster {{ $labels.farm }} has restarted module {{ $labels.module }} {{ $value }} times. After `max_loop` restarts it stays stopped.'
+          description: '{{ $labels.node }} of cluster {{ $labels.farm }} has restarted module {{ $labels.module }} {{ $value }} times. After `max_loop` restarts it pauses or moves.'
           runbook_url: '{{ $externalURL }}/user/farmd/runbooks/module-restarts.html'
 
       - alert: FarmEngineRestarting
