@@ -14,7 +14,7 @@ from farmd.base.net.rpc_format import request_line
 from farmd.config.mirror.reader import SOCKET, TRIAL_WANTED
 from farmd.mirror.connection.agent_calls import TrialRequest
 from farmd.sandbox.job import BackupJob, SandboxJob
-from tests.mirror.support.nodes import DEADLINE_S, TwoNodes, begin, equal
+from tests.mirror.support.nodes import DEADLINE_S, TwoNodes, begin
 from tests.mirror.support.trials import ask_agent_to_verify_gently, run_trial_process
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
@@ -84,7 +84,8 @@ def test_the_backup_of_a_primary_is_its_replica_at_one_moment(options, tmp_path)
             lasts.append(back_up(one, tmp_path / "third"))
         assert 0 < lasts[0] < lasts[1] < lasts[2]
         assert (tmp_path / "first/server.pid").exists() == ("--image" in options)
-        equal(nodes)
+        one.wait_in_sync()
+        assert one.ctl("verify")["equal"]
 
 
 def test_a_gentle_verify_finds_rot_in_large_and_in_busy_files_and_nothing_else():

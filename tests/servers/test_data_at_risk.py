@@ -114,11 +114,12 @@ def test_a_lone_primary_backs_up_under_load_and_that_backup_is_whole(lab, tmp_pa
     print("longest wait of a client, ms:", max(b.at_ns - a.at_ns for a, b in pairwise(commits.seen())) // 10**6)
     assert "postmaster.pid" not in sh(lab, "node1", "tar -tf /srv/under-load.tar")
 
-    sh(lab, "node1", "fallocate -l $(df -B1 --output=avail,size /data | awk 'END {print int($1 - $2 / 10)}') /filler")
+    free_bytes, disk_bytes = map(int, sh(lab, "node1", "df -B1 --output=avail,size /data").split()[2:])
+    sh(lab, "node1", f"fallocate -l {free_bytes - disk_bytes // 10 - 50_000_000} /filler")
     refused = lab.server("node3").run(["farmctl", "--json", "module", "backup", "db"])
     sh(lab, "node1", "rm /filler")
-    assert refused.returncode, refused.stdout
-    print(backup()["failure"])
+    assert (bool(refused.returncode), "backup-not-made" in refused.stdout + refused.stderr) == (True, True), refused
+    print(refused.stdout, refused.stderr)
 
     sh(lab, "node1", f"sed -i 's#tar -xf /var/backups/db.tar#tar -xf /srv/under-load.tar#' {MODULE_TOML}")
     database.get_power(lab, "node2")

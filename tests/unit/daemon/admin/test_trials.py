@@ -311,6 +311,19 @@ def test_a_module_says_at_what_time(tmp_path: Path) -> None:
     assert seconds_until("03:30", datetime(2026, 8, 1, 3, 30)) == 86400
 
 
+def test_a_clone_lacks_what_is_excluded_and_needs_no_room_for_it(tmp_path: Path) -> None:
+    (tmp_path / "data/cache").mkdir(parents=True)
+    for name in ("rows", "server.pid", "cache/page"):
+        (tmp_path / "data" / name).write_text("text")
+    whole = DirectoryClone(tmp_path / "data", tmp_path / "whole")
+    clone = DirectoryClone(tmp_path / "data", tmp_path / "clone", ("*.pid", "cache"))
+
+    clone.copy_changes()
+
+    assert os.listdir(clone.place) == ["rows"]
+    assert clone.shares or clone.needs_bytes < whole.needs_bytes
+
+
 def test_each_round_of_a_clone_replicas_what_has_changed(tmp_path: Path) -> None:
     source, place = tmp_path / "source", tmp_path / "place"
     (source / "inner").mkdir(parents=True)
