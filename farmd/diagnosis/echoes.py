@@ -40,7 +40,7 @@ def linked(stories: Iterable[StoryData]) -> list[StoryData]:
     for place, story in enumerate(with_facts):
         if story.get("echo_of") in known:
             causes[story["id"]] = story["echo_of"]
-        elif not story["ordered"]:
+        elif not story["ordered"] or story["facts"]["kind"] == ModuleEventType.TAKES_OVER:
             cause = _cause_of(story, with_facts[max(place - _NEIGHBOURS, 0) : place + _NEIGHBOURS], causes)
             if cause is not None and _root(cause["id"], causes) != story["id"]:
                 causes[story["id"]] = cause["id"]

@@ -34,6 +34,8 @@ UNWATCHED = "unwatched"
 """In the data of a process's end: no farmd saw it, so it happened earlier than its event."""
 UNCHECKED = "unchecked"
 """In the data of a guest that takes its clients: it has no check of its own, so it may still be booting."""
+ON_PURPOSE = "on_purpose"
+"""In the data of a module that gives its clients away: it was stopped, and has not failed."""
 FAILURES = (
     ModuleEventType.TAKES_OVER,
     ModuleEventType.HANDS_OVER,

@@ -20,6 +20,7 @@ from farmd.diagnosis.links import OF_A_START
 from farmd.findings.catalogue.balancing import CLIENTS_GET_ERRORS
 from farmd.findings.catalogue.health import SERVICE_DOWN
 from farmd.findings.catalogue.members import NO_LEASE, NODE_FAILED, NODE_UNREACHABLE, NODE_UNSEEN
+from farmd.findings.catalogue.retries import WORKER_FAILS
 from farmd.findings.catalogue.traffic import FARMD_STOPPED
 from farmd.model.storydata import WHOLE_CLUSTER, StoryData, VerdictNews
 
@@ -43,6 +44,8 @@ _RELAPSES_S = 7200.0
 """For how long an end counts towards the next one."""
 _OF_LOST_NODES = {kind.code for kind in (NODE_FAILED, NODE_UNSEEN, NODE_UNREACHABLE, NO_LEASE)}
 _SEEN_BY_PEERS = {*_OF_LOST_NODES, FARMD_STOPPED.code}
+_SYMPTOMS = {*OF_A_START, WORKER_FAILS.code}
+"""What an application shows when its database is away."""
 _AS_ROW = WireForm(list, lambda row: FaultKey(*map(str, row)))
 
 
@@ -162,7 +165,7 @@ class VerdictWatch:
         sentences = _sentences(diagnosis, causes, faults, over, is_worse=bool(begun) or not over)
         kind = VerdictNews.OVER
         if begun:
-            is_symptom = all(fault.is_outage or fault.code in OF_A_START for fault in begun)
+            is_symptom = all(fault.is_outage or fault.code in _SYMPTOMS for fault in begun)
             kind = VerdictNews.SYMPTOM if is_symptom else VerdictNews.FAULT
         subjects = {fault.node if fault.code in _OF_LOST_NODES else fault.service for fault in begun or ended}
         noticed_s = max((self._seen[fault].lasted_s for fault in begun), default=0.0)

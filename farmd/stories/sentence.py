@@ -11,7 +11,17 @@ from farmd.base.phrases import listed, some_of
 from farmd.compat.stories import completed_story, former_owners, waits_for_module
 from farmd.model.runtime.events import EventType, ModuleEventType
 from farmd.model.storydata import StoryData, text_of, with_sentences
-from farmd.stories.book import FAILURES, FORMER_OWNERS, LEAVES, LONGEST_MS, MIRROR_ENDS, UNCHECKED, UNSERVED_MS, Draft
+from farmd.stories.book import (
+    FAILURES,
+    FORMER_OWNERS,
+    LEAVES,
+    LONGEST_MS,
+    MIRROR_ENDS,
+    ON_PURPOSE,
+    UNCHECKED,
+    UNSERVED_MS,
+    Draft,
+)
 from farmd.stories.downtime import (
     is_noticed_late,
     left_before_asked,
@@ -183,9 +193,13 @@ def _module_story(draft: Draft, moments: Sequence[Moment], down: Sequence[str]) 
     broken = mirror_end(draft, draft.began_ms, moments)
     cause = _cause(own, moments) if broken is None else broken.cause
     departure = None
-    left = _departure(draft, moments, {node}) if ModuleEventType.HANDS_OVER in kinds else None
+    # A single instance hands nothing over: it stops, and another node finds it missing.
+    has_stopped = draft.kind == ModuleEventType.SHARE and any(moment.data.get(ON_PURPOSE) for moment in own[:1])
+    left = _departure(draft, moments, {node}) if ModuleEventType.HANDS_OVER in kinds or has_stopped else None
     if left and left.was_rebooted:
         departure, cause = left, left.cause  # Its server was drained to be shut down.
+    elif left and has_stopped:
+        cause = "its node is drained"
     verb = next((words for kind, words in _OUTCOMES.items() if kind in kinds), "had no clients")
     moved, waited_ms = _served_elsewhere(draft, moments, {draft.module}.difference(down))
     share = next((moment for moment in reversed(own) if moment.kind == ModuleEventType.SHARE), None)
@@ -198,7 +212,7 @@ def _module_story(draft: Draft, moments: Sequence[Moment], down: Sequence[str]) 
         story = _ending(story, f"Nobody served {draft.module} afterwards")
     if kinds & set(_FOR_GOOD):
         return _ending(story, f"Fix that, then run `farmctl module start {draft.module}`", needs_help=True)
-    if ModuleEventType.HANDS_OVER in kinds:
+    if ModuleEventType.HANDS_OVER in kinds or story.is_commanded:
         return story
     if ModuleEventType.WAIT in kinds:
         return _ending(story, "It starts by itself when that is fixed", needs_help=True)

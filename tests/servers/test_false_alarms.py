@@ -18,7 +18,8 @@ from tests.servers.shop import open_shop
 pytestmark = [pytest.mark.root, pytest.mark.lab, pytest.mark.long]
 
 LIVE_SITE = """
-sed -i -e '/\\[::\\]:80/d' -e 's/listen 80 /listen 8088 /' /etc/nginx/sites-available/default
+rm -f /etc/nginx/sites-enabled/* /etc/nginx/conf.d/*
+echo 'server { listen 8088; return 200 live; }' > /etc/nginx/conf.d/live.conf
 systemctl start nginx
 """
 SLOW_STOP = """
@@ -94,7 +95,7 @@ def test_a_live_site_that_becomes_a_module_is_never_down(shop):
 
 
 def test_a_switchover_and_a_drain_are_no_outage_and_send_no_message(shop):
-    for node in shop.nodes[:2]:
+    for node in shop.nodes:
         must(shop, node, "sh", "-ec", SLOW_STOP)
     before = messages(shop)
     with Customers(shop) as customers:

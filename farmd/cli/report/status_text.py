@@ -65,10 +65,10 @@ class StatusText:
                 self._node_details(),
             ]
         if is_member:
+            blocks.append("\n".join(self._note_lines()))
             blocks.append(
                 "\n".join([*self._reach_lines(), *self._share_notes(), *self._drill_lines(), *self._last_story_line()])
             )
-            blocks.append("\n".join(self._note_lines()))
         return "\n\n".join(filter(None, blocks))
 
     @property

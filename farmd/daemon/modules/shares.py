@@ -31,7 +31,7 @@ from farmd.model.cluster.nodes import NodeId
 from farmd.model.cluster.unavailability import Unavailability
 from farmd.model.runtime.events import EventType, ModuleEventType
 from farmd.modules.outside import EmitAbout
-from farmd.stories.book import UNCHECKED
+from farmd.stories.book import ON_PURPOSE, UNCHECKED
 
 _STEPS = 4
 """A slow start gives a node its share back in this many steps."""
@@ -99,6 +99,7 @@ class ModuleShares(Controller):
             if module.name in self._begun:  # Else farmd has just begun, and no clients have moved.
                 text = "takes its share of the clients" if serves else f"gives its clients away: {reason}"
                 more = {UNCHECKED: True} if serves and module.libvirt and not without_libvirt(module).checks else {}
+                more |= {ON_PURPOSE: True} if is_commanded and not serves else {}
                 self._emit_about(module.name, ModuleEventType.SHARE, text, cause=reason, serves=serves, **more)
             since_s = asyncio.get_running_loop().time() if module.name in self._intents and serves else None
             self._intents[module.name] = _Intent(module, serves, since_s)

@@ -31,6 +31,7 @@ CLOCKS = [{}, *({node: ahead_ms} for node in NODES for ahead_ms in (-HOUR_MS, HO
 MODULES = (
     SimpleNamespace(name="db", pair=SimpleNamespace(nodes=NODES[:2]), has_one_owner=True, vips=["vip"]),
     SimpleNamespace(name="shop", pair=None, has_one_owner=False, vips=[]),
+    SimpleNamespace(name="jobs", pair=None, has_one_owner=True, vips=[]),
     SimpleNamespace(name="blog", pair=None, has_one_owner=False, vips=[]),
 )
 _HERE = ContextVar("node")
@@ -241,6 +242,19 @@ def test_a_planned_move_and_its_echoes_send_no_message(nodes, is_drain):
     nodes.run(9000)
 
     assert (nodes.causes(), nodes.mails) == ([("db", ["shop"])], [])
+
+
+@pytest.mark.parametrize(("data", "mails"), [({"on_purpose": True}, 0), ({}, 1)])
+def test_a_single_instance_that_leaves_a_drained_node_sends_no_message_unless_it_has_failed(nodes, data, mails):
+    nodes.log(0, " ".join(NODES), "member.drained", member=0)
+    nodes.log(100, "node1", "module.share", module="jobs", serves=False, cause="it does not run", **data)
+    nodes.log(900, "node1", "module.state", module="jobs")
+    nodes.log(1000, "node2", "module.takes_over", module="jobs", cause="node1 gave it up", former_owners=["node1"])
+    nodes.log(1400, "node2", "module.state", module="jobs")
+    nodes.log(1500, "node2", "module.share", module="jobs", serves=True)
+    nodes.run(9000)
+
+    assert (nodes.causes(), len(nodes.mails)) == ([("jobs", ["jobs"])], mails)
 
 
 def test_all_that_a_stopped_database_does_to_an_application_stays_beneath_it(nodes):
