@@ -55,8 +55,8 @@ def test_a_primary_out_of_processes_hands_over_and_is_named(shop, customers):
     primary = shop.primary()
 
     def is_named():
-        exit_status, data = shop.check("node3")
-        return exit_status != 0 and "node-run-out" in str(data)
+        done = shop.server("node3").run(["farmctl", "status", "--check"])  # Only the text has other nodes' causes.
+        return done.returncode == 3 and "[node-run-out]" in done.stdout
 
     def wait_named():
         Farm(shop).wait("status names the cause", is_named, seconds=30)
