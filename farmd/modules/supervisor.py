@@ -282,7 +282,7 @@ class ModuleSupervisor:
         """Stop supervising because farmd exits: stop the checks, and leave the application as it is."""
         self.checks.end()
         self._standby.close()
-        self.workers.follow(should_run=False, may_act=False)
+        self.workers.follow(should_run=False)
         for pending in (self._work, self._rest, self._steadying, self._configuring):
             if pending is not None:
                 pending.cancel()
@@ -608,7 +608,8 @@ class ModuleSupervisor:
     def _count_worker(self, cause: str) -> bool:
         """Count a worker's failure if a person has set a limit, and return whether that has stopped the module."""
         machine, now_s = self.machine, time.monotonic()
-        if self.config.gives_up and not machine.loops.allow(now_s) and machine.others_can:
+        is_counted = self.config.gives_up and not self.is_worked_on
+        if is_counted and not machine.loops.allow(now_s) and machine.others_can:
             self._execute(machine.fail(ModuleAction.RESTART, cause, now_s))
         return not machine.wanted
 
@@ -689,8 +690,7 @@ class ModuleSupervisor:
 
     def _follow_workers(self) -> None:
         if self.checks.of_workers:
-            may_act = self._may_start() and not (self._is_rolled or self._planned_restarts)
-            self.workers.follow(should_run=self._workers_run, may_act=may_act)
+            self.workers.follow(should_run=self._workers_run, is_worked_on=self.is_worked_on)
 
     def _call_subscribers(self) -> None:
         for on_change in self._subscribers:

@@ -86,14 +86,18 @@ class WorkerKeeper:
         self._moves_for_shortage = GrowingGap(60.0, 900.0)
         self._moves_on_suspicion = GrowingGap(900.0, 3600.0)
         self._should_run = False
+        self._is_worked_on = False
         self._left: tuple[Finding, float] | None = None
         """Why the module was last given away, and until when that is shown: the next node may fail, too."""
 
-    def follow(self, *, should_run: bool, may_act: bool) -> None:
-        """Restart the workers whose checks fail, if they `should_run` here, and farmd `may_act` on failures.
+    def follow(self, *, should_run: bool, is_worked_on: bool = False) -> None:
+        """Restart the workers whose checks fail, if they `should_run` here. Call it after each change.
 
-        Call it after each change of these, or of a check.
+        While the module `is_worked_on`, as by a deployment, a new failure is left for that to see. A worker that was
+        failing before is tried more often instead: the deployment restarts only what runs, and may have the remedy.
         """
+        has_work_begun = is_worked_on and not self._is_worked_on
+        self._is_worked_on = is_worked_on
         was_running, self._should_run = self._should_run, should_run
         states = self._checks.states() if self._workers else {}
         for worker in self._workers:
@@ -102,11 +106,14 @@ class WorkerKeeper:
                 worker.cancel()
             elif not was_running:
                 worker.streak = RetryStreak()
+            if has_work_begun:
+                worker.hurry.set()
             if not should_run or worker.restarting is not None or worker.is_planned:
                 continue
+            is_held = is_worked_on and not worker.streak.mended_in_s(time.monotonic())
             if state is ResourceState.UP:
                 worker.streak.mark_well(time.monotonic())
-            elif state is ResourceState.DOWN and may_act:
+            elif state is ResourceState.DOWN and not is_held and self._calls.may_start():
                 self._begin_restart(worker)
 
     def retry_now(self) -> None:
@@ -199,7 +206,7 @@ class WorkerKeeper:
     async def _pause(self, worker: _Worker) -> None:
         """Wait until the next try of `worker`. The first follows at once."""
         if worker.streak.count > 1:
-            pause_s = rest_s(worker.streak.count - 1)
+            pause_s = rest_s(1 if self._is_worked_on else worker.streak.count - 1)
             worker.next_try_s = time.monotonic() + pause_s
             await is_set_within(worker.hurry, pause_s)
         worker.next_try_s = -inf
@@ -226,7 +233,7 @@ class WorkerKeeper:
         all_fail = all(other.streak.mended_in_s(now_s) > 0 for other in self._workers)
         is_suspect = all_fail and now_s - streak.began_s >= UNEXPLAINED_S
         moves = self._moves_for_shortage if shortage else self._moves_on_suspicion
-        if streak.count < 2 or not (shortage or is_suspect) or moves.left_s(now_s):
+        if streak.count < 2 or self._is_worked_on or not (shortage or is_suspect) or moves.left_s(now_s):
             return
         if self.move(f"{shortage}: {streak.cause}" if shortage else streak.cause):
             moves.take(now_s)

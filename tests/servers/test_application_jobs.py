@@ -219,6 +219,19 @@ def test_stop_and_start_act_on_the_workers_too(tasks):
     assert tasks.owner() in NODES
 
 
+def test_a_release_mends_a_worker_that_ends_after_each_start(tasks):
+    bug = f"s#python3 worker.py#test ! -e {FLAGS}/bug || exit 1; exec python3 worker.py#"
+    sh(tasks.lab, "node1", f"cp -r /opt/tasks /opt/buggy; sed -i '{bug}' /opt/buggy/farm-app.toml")
+    sh(tasks.lab, "node1", "farmctl deploy /opt/buggy")
+    tasks.on_all(f"touch {FLAGS}/bug")
+    sh(tasks.lab, tasks.owner(), "systemctl kill --signal=KILL farm-app-tasks@worker-mail")
+    tasks.wait_problem("worker-fails")
+
+    sh(tasks.lab, "node1", "farmctl deploy /opt/tasks")
+    tasks.wait_problem("worker-fails", is_shown=False)
+    assert tasks.owner() in NODES
+
+
 def test_a_hand_written_timer_runs_and_its_module_is_added_while_another_job_goes_on(tasks):
     unit = "[Service]\nExecStart=/bin/echo cleaned\n"
     tasks.on_all(f"printf {shlex.quote(unit)} >/etc/systemd/system/cleanup.service")

@@ -145,6 +145,18 @@ async def test_a_deployment_sees_a_failed_worker_and_starts_it_with_the_new_file
     await end(supervisor)
 
 
+async def test_a_release_can_mend_the_only_worker_while_that_keeps_ending(make, units):
+    supervisor = await begun(make, MAIL, keys='mode = "light"')
+    break_unit(units, supervisor, MAIL)
+    await until(lambda: units.starts[MAIL] > 3)
+    supervisor.set_rolled(True)
+    await until(lambda: units.starts[MAIL] > 8)
+
+    units.broken.clear()  # It does not run, so nobody asks for its restart.
+    assert [outcome["passes"] for outcome in await check_now([supervisor], 30)] == [True]
+    await end(supervisor)
+
+
 @pytest.mark.parametrize(
     ("services", "fault", "moves"),
     [
