@@ -7,7 +7,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from farmd.diagnosis.cluster import view_of
 from farmd.diagnosis.verdict import ServiceState, ServiceVerdict
+from farmd.model.cluster.nodes import SILENT
 
 if TYPE_CHECKING:
     from farmd.model.answers import ApplicationData, ApplicationPart, FarmStatus, ModuleData, TimerData
@@ -48,7 +50,22 @@ def applications(statuses: Mapping[str, FarmStatus]) -> list[ApplicationData]:
                 nodes.append(node)
         if module["name"] != name:
             application["timers"] = timers_of(module["name"], statuses)
+    for _, module, part in _parts(statuses):
+        workers = by_name[part["name"]]["workers"]
+        for worker in part["workers"]:
+            workers[worker] = workers[worker] or _unasked_owners(module["name"], statuses)
     return [by_name[name] for name in sorted(by_name)]
+
+
+def _unasked_owners(module: str, statuses: Mapping[str, FarmStatus]) -> list[str]:
+    """Return the nodes that have given no status, and run `module` by the view."""
+    members = view_of(statuses)["members"]
+    unasked = (member for member in members if member["name"] not in statuses and member["state"] not in SILENT)
+    return [
+        member["name"]
+        for member in unasked
+        if any(share["group"] == module and share["buckets"] for share in member["groups"])
+    ]
 
 
 def timers_of(module: str, statuses: Mapping[str, FarmStatus]) -> list[TimerData]:

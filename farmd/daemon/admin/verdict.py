@@ -177,6 +177,9 @@ class VerdictKeeper(Controller):
             if await self._wake_reporter(status):
                 self._watch = VerdictWatch(self._me)
                 self._next_round_s = time.monotonic() + _VALID_S
+                if self._me in _unasked_nodes(status):  # The reporter's verdict cannot get here.
+                    self._cache_verdict(_verdict_data(await diagnose_cluster(self._nodes, status), self._me))
+                    self._next_round_s = time.monotonic() + _UNHEALTHY_S
             else:
                 await self._publish_verdict(await diagnose_cluster(self._nodes, status))
             self._own_signs = fingerprint
@@ -191,9 +194,7 @@ class VerdictKeeper(Controller):
         silent.
         """
         # A reporter that cannot be asked would leave the others with its last verdict, and may reach no recipient.
-        unasked = [problem["values"] for problem in status["problems"] if NODE_UNASKED.matches(problem)]
-        lost = {node for values in unasked for node in values.get("others", [values.get("peer")])}
-        running = set(nodes_to_ask(status)) - lost
+        running = set(nodes_to_ask(status)) - _unasked_nodes(status)
         for node in self._before_me:
             if node in running:
                 if self._verdict is not None and self._verdict["reporter"] == self._me:
@@ -277,6 +278,12 @@ class VerdictKeeper(Controller):
 
 def _is_starting(service: Mapping[str, Any]) -> bool:
     return service.get("code") == SERVICE_STARTING.code
+
+
+def _unasked_nodes(status: FarmStatus) -> set[str]:
+    """Return the nodes that have given no status for long, by a node's `status`. That node may be one."""
+    unasked = [problem["values"] for problem in status["problems"] if NODE_UNASKED.matches(problem)]
+    return {node for values in unasked for node in values.get("others", [values.get("peer")])}
 
 
 def _verdict_fingerprint(status: FarmStatus) -> object:

@@ -70,3 +70,13 @@ def test_lost_frames_are_one_cause_with_all_that_follows():
     report(cluster, "node2", PEER_CANNOT_SERVE(peer="node1", group="website"))
     report(cluster, "node2", PEER_STOPPED(peer="node1", module="shopdb"))
     assert causes(cluster) == [("at-risk", LARGE_FRAMES_LOST.code, "node1")]
+
+
+def test_a_worker_on_an_unasked_node_is_not_said_to_run_nowhere():
+    cluster = Cluster()
+    for status in cluster.said.values():
+        (jobs,) = (module for module in status["modules"] if module["name"] == "report-job")
+        jobs["state"] = "SECOND"
+        jobs["application"] = {"name": "shop", "path": "/srv/shop", "hosts": [], "workers": {"mail": "service.mail"}}
+        status["members"][1]["groups"].append({**status["members"][1]["groups"][0], "group": "report-job"})
+    assert [application["workers"] for application in without_primary(cluster).applications] == [{"mail": ["node2"]}]

@@ -196,3 +196,21 @@ async def test_the_next_node_stands_in_for_a_reporter_that_cannot_be_asked(tmp_p
     assert await nodes.state_at("node3") == ("at-risk", False)
     await nodes.run(80)
     assert [author for author, _ in nodes.sent] == ["node2"]
+
+
+async def test_a_node_that_gets_no_verdict_any_more_makes_its_own_and_tells_nobody(tmp_path, monkeypatch):
+    nodes = Keepers(tmp_path, monkeypatch)
+    await nodes.run(20)
+    nodes.unreachable.add("node3")
+    for node in ("node2", "node3"):
+        nodes.cluster.said[node]["problems"].append(NODE_UNASKED(peer="node3", cause="it hangs").as_problem())
+    await nodes.run(10)
+    (show,) = (route.answer for route in nodes.keepers["node3"].routes if route.path == "/v1/verdict")
+    assert [cause["code"] for cause in (await show())["causes"]] == [NODE_UNASKED.code]
+    await nodes.run(80)
+    assert [author for author, _ in nodes.sent] == ["node1"]
+    nodes.unreachable.clear()
+    for status in nodes.cluster.said.values():
+        status["problems"].clear()
+    await nodes.run(10)
+    assert (await show())["healthy"]
