@@ -124,7 +124,7 @@ def no_memory(lab, node):
     limit, used = ("memory.limit_in_bytes", "memory.usage_in_bytes") if _HAS_V1 else ("memory.max", "memory.current")
     counts = {key: int(count) for key, count in map(str.split, (group / "memory.stat").read_text().splitlines())}
     size = counts["active_file"] + counts["inactive_file"] + counts["rss" if _HAS_V1 else "anon"] // 3
-    filled = lab.plan.directory / "filled-memory"
+    filled = Path("/dev/shm", _name(lab, node))
     with _group(lab, node, "cpu") as cpu:
         (cpu / ("cpu.cfs_quota_us" if _HAS_V1 else "cpu.max")).write_text("50000")
         (group / limit).write_text((group / used).read_text())

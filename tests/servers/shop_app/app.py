@@ -6,7 +6,6 @@ import http.server
 import os
 import sys
 import time
-from pathlib import Path
 
 import psycopg2
 
@@ -45,8 +44,6 @@ def work(queue):
     cursor = connect().cursor()
     while True:
         cursor.execute("UPDATE jobs SET done = true WHERE queue = %s AND NOT done", [queue])
-        # The uptime, because a file's time is the kernel's, and a lab fakes only the programs' clock.
-        Path.home().joinpath(".cache", queue).write_text(Path("/proc/uptime").read_text())
         time.sleep(0.5)
 
 
