@@ -18,7 +18,7 @@ from farmd.config.module import store
 from farmd.config.module.folder import load_any
 from farmd.config.module.values import ModuleConfig, ModuleMode
 from farmd.findings.catalogue.files import WORKS_OUTSIDE_MIRROR
-from farmd.host import cgroups, datafolders, shell, systemd
+from farmd.host import cgroups, datafolders, processes, shell, systemd
 from farmd.host.unit_groups import UnitGroups
 from farmd.libvirt.node_files import load_state
 from farmd.modules import catalogue
@@ -262,7 +262,10 @@ class ApplicationRunner:
         text = f"{unit} has not stopped yet. farmd kills it {guard_s:g} s after the stop began{idle}"
         self._stopping = (time.monotonic(), text)
         try:
-            await (_stop_while_busy if may_hang else systemd.stop)(unit, guard_s)
+            if may_hang:
+                await _stop_while_busy(unit, guard_s, is_database=unit in self._databases)
+            else:
+                await systemd.stop(unit, guard_s)
         finally:
             self._stopping = None
 
@@ -356,17 +359,30 @@ def _overridden_units(config: ModuleConfig) -> set[str]:
     return {unit.removesuffix(".service") for unit in _overrides(config)}
 
 
-async def _stop_while_busy(unit: str, timeout_s: float) -> None:
+async def _stop_while_busy(unit: str, timeout_s: float, *, is_database: bool) -> None:
     """Stop the service `unit`, waiting for as long as it uses the processor, but for at most `timeout_s`.
 
     Raises TimedOut after that time, or after 20 s in which the service does next to nothing.
+
+    While a database has child processes that last, only their time counts. PostgreSQL's main process goes on
+    refusing clients, which looks like work, although a child that it waits for is frozen.
     """
-    used_ns = (await systemd.show(unit)).used_ns
+    state = await systemd.show(unit)
+    children = _children_used_ns(state) if is_database else {}
     while True:
         try:
             return await systemd.stop(unit, min(timeout_s, _ILL_S))
         except TimedOut:
-            before_ns, used_ns = used_ns, (await systemd.show(unit)).used_ns
+            before, state = state, await systemd.show(unit)
+            children_before, children = children, _children_used_ns(state) if is_database else {}
+            lasting_ns = [children[pid] - children_before[pid] for pid in children.keys() & children_before.keys()]
+            work_ns = sum(lasting_ns) if lasting_ns else state.used_ns - before.used_ns
             timeout_s -= _ILL_S
-            if used_ns - before_ns < _BUSY_NS or timeout_s <= 0:
+            if work_ns < _BUSY_NS or timeout_s <= 0:
                 raise
+
+
+def _children_used_ns(state: systemd.UnitState) -> dict[int, int]:
+    """Return the processor time of each of a unit's processes but the main one."""
+    pids = cgroups.processes_in(cgroups.mount() / state.cgroup.strip("/")) if state.cgroup else []
+    return {pid: processes.used_ns(pid) for pid in pids if pid != state.main_pid}

@@ -151,7 +151,7 @@ class Campaign:
         began_s = time.monotonic()
         with self._cause(outcome):
             self._hold(fault, began_s)
-            during = self._shop.report(events=0) if self._logs and self._still_shows() else ""
+            during = self._shop.report(events=1) if self._logs and self._still_shows() else ""
         ended_s = time.monotonic()
         outcome.held_s = round(ended_s - began_s, 1)
         with contextlib.suppress(FarmError):
@@ -265,7 +265,7 @@ class Campaign:
 
     def _keep_logs(self, outcome, began_s, during):
         since_s = time.monotonic() - began_s
-        lines = [str(outcome), during, self._shop.report(events=0) if outcome.healthy_s is None else ""]
+        lines = [str(outcome), during, self._shop.report(events=1) if outcome.healthy_s is None else ""]
         seen = [*self._customers.failures(began_s), *(each for each in self._monitor.answers if each.began_s > began_s)]
         lines += [f"{each.began_s - began_s:6.1f} {each}" for each in sorted(seen, key=lambda each: each.began_s)]
         for node in self._shop.nodes:

@@ -18,7 +18,7 @@ import pytest
 
 from farmd.base.errors import TimedOut
 from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig, service_checks
-from farmd.host import cgroups, systemd
+from farmd.host import cgroups, processes, systemd
 from farmd.host.cgroups import ControlGroup
 from farmd.modules import application
 from farmd.modules.application import ApplicationRunner
@@ -106,10 +106,23 @@ def test_a_database_that_does_nothing_is_not_waited_for(
     used_ns = count(step=busy_ns)
 
     async def show(_: str) -> SimpleNamespace:
-        return SimpleNamespace(used_ns=next(used_ns))
+        return SimpleNamespace(used_ns=next(used_ns), cgroup="")
 
     monkeypatch.setattr(systemd, "show", show)
     restart(ModuleMode.MIRROR, ModuleState.PRIM, unit, ill=ill)
+    assert units == [*(((unit, 20.0),) * tries), (unit, "killed"), (unit, "started")]
+
+
+@pytest.mark.parametrize(("childs_ns", "tries"), [(0, 1), (10**9, 15)])
+def test_refusing_clients_is_no_work_of_a_database_that_stops(units, monkeypatch, childs_ns, tries):
+    used_ns, child_used_ns, refuser = count(step=10**9), count(step=childs_ns), count(100)
+    show = AsyncMock(side_effect=lambda _: SimpleNamespace(used_ns=next(used_ns), cgroup="/db", main_pid=1))
+    monkeypatch.setattr(systemd, "show", show)
+    monkeypatch.setattr(cgroups, "processes_in", lambda _: [1, 2, next(refuser)])
+    monkeypatch.setattr(processes, "used_ns", lambda pid: next(child_used_ns if pid == 2 else used_ns))
+
+    restart(ModuleMode.MIRROR, ModuleState.PRIM, unit := "postgresql@15-main", ill=True)
+
     assert units == [*(((unit, 20.0),) * tries), (unit, "killed"), (unit, "started")]
 
 
