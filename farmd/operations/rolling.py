@@ -24,7 +24,7 @@ from farmd.operations.roll_leases import NodeGone, RollLeases
 
 _MOVE_S = 10.0
 _RETURN_S = 90.0
-"""A node whose check fails just then has a hold-down, of up to a minute."""
+"""A node whose check fails just then has a hold-down, of up to 30 s."""
 _CHECK_AGAIN_S = 0.4
 _RECOVER_S = 5.0
 """An application gets so long to come back by itself."""

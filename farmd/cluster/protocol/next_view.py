@@ -323,7 +323,7 @@ def _hold_down_ns(state: State, now_ns: int, node: NodeId, stay: frozenset[NodeI
 
     The time is short if `node` would run a database that no node of `stay` serves.
 
-    The database would otherwise be down for up to a minute. The node that served it last still waits the shortest
+    The database would otherwise be down for up to 30 s. The node that served it last still waits the shortest
     hold-down, because the other node may be taking over.
     """
     view, in_force = state.view, state.configs.get(state.view.config_id)

@@ -85,8 +85,14 @@ class Timing:
     hold_down_ns: int = 3_000_000_000
     """How long a newcomer must be steadily heard before it is let in; doubles with every flap."""
     hold_down_max_ns: int = 60_000_000_000
+    """A failure is forgiven after ten times this. Each configuration's id depends on the value, so it cannot change."""
     clock_error: float = 0.01
     """Bound of the relative error of any node's clock rate (rho)."""
+
+    @property
+    def longest_hold_down_ns(self) -> int:
+        """Half a minute, so that even a node that has failed often is healthy within a minute of its repair."""
+        return min(self.hold_down_max_ns, 10 * self.hold_down_ns)
 
     @classmethod
     def of_ms(cls, heartbeat_ms: int | None, lease_ms: int | None) -> Timing:

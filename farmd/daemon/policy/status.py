@@ -398,7 +398,7 @@ def _no_lease_finding(config: FarmConfig, report: EngineReport, members: Sequenc
             return NO_LEASE_UNREACHABLE(**facts, serving=serving)
         if report.view is not None and report.view.config_id not in _offered_configs(config, report):
             return NO_LEASE_OTHER_CONFIG(**facts, serving=serving)
-        return NO_LEASE_HELD_DOWN(**facts, serving=serving, within_s=config.timing.hold_down_max_ns // 10**9)
+        return NO_LEASE_HELD_DOWN(**facts, serving=serving, within_s=config.timing.longest_hold_down_ns // 10**9)
     since_ns = next((peer.since_ns for peer in report.peers if peer.id == config.me.id), None) or 0
     if report.founded and report.view is None and report.at_ns - since_ns < _JUST_STARTED_S * 10**9:
         return NO_LEASE_JUST_STARTED(**facts, away=away, within_s=_JUST_STARTED_S)

@@ -55,7 +55,7 @@ def traffic_findings(config: FarmConfig, report: EngineReport) -> Iterator[Findi
                 and report.view
                 and member.id in report.view.members
             ):
-                first_s, most_s = config.timing.hold_down_ns / 1e9, config.timing.hold_down_max_ns / 1e9
+                first_s, most_s = config.timing.hold_down_ns / 1e9, config.timing.longest_hold_down_ns / 1e9
                 yield NODE_RECOVERING(peer=member.name, group=group.name, first_s=first_s, most_s=most_s)
             if member.id == config.me.id or unavailability <= Unavailability.RECOVERING:
                 continue

@@ -350,7 +350,7 @@ def test_who_waits_to_be_let_in_is_not_told_to_serve_alone() -> None:
         return next(one["next_step"] for one in shown if "has no lease" in one["text"])
 
     assert "undrain node1 --alone" in step(report)
-    assert step(replace(report, peers=serving)).startswith("Wait: node2 and node3 will let this node in within 60 s")
+    assert step(replace(report, peers=serving)).startswith("Wait: node2 and node3 will let this node in within 30 s")
 
 
 def test_status_says_when_exclusion_cannot_be_promised() -> None:

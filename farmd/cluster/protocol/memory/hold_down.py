@@ -9,16 +9,14 @@ from typing import Self
 
 from farmd.config.farm.values import Timing
 
-_FORGIVEN_AFTER = 10
-"""A failure is forgotten after this many of the longest hold-downs."""
-
 
 class HoldDown:
     """Counts the failures of each node or group, by number, and computes how long it is kept out for them."""
 
     def __init__(self, timing: Timing) -> None:
         self._first_ns = timing.hold_down_ns
-        self._most_ns = timing.hold_down_max_ns
+        self._most_ns = timing.longest_hold_down_ns
+        self._forgiven_ns = 10 * timing.hold_down_max_ns
         self._failures: dict[int, tuple[int, int]] = {}
 
     def renumbered(self, timing: Timing, numbers: Mapping[int, int]) -> Self:
@@ -42,4 +40,4 @@ class HoldDown:
     def _count(self, now_ns: int, node: int) -> int:
         """Return the number of failures of `node`; 0 once the last is old enough to be forgiven."""
         count, last_ns = self._failures.get(node, (0, now_ns))
-        return 0 if now_ns - last_ns > _FORGIVEN_AFTER * self._most_ns else count
+        return 0 if now_ns - last_ns > self._forgiven_ns else count

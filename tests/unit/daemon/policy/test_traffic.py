@@ -75,7 +75,7 @@ def test_a_node_that_recovers() -> None:
     waits = status(report({N2: (Unavailability.RECOVERING,)}, {}))
     (problem,) = (one for one in waits["problems"] if "serve group" in one["text"])
     assert problem["text"] == "node2 can serve group default again, and gets its clients back soon"
-    assert problem["next_step"] == "Wait 3 s. Only a node that has failed repeatedly waits longer, at most 60 s"
+    assert problem["next_step"] == "Wait 3 s. Only a node that has failed repeatedly waits longer, at most 30 s"
     assert "node2 gets no new clients of group default (it has only just recovered)" in unhealthy(waits)
 
     serves = status(report(dict.fromkeys(farms.NODES, (Unavailability.RECOVERING,)), {}))
