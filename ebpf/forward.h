@@ -8,7 +8,7 @@
 // it was sent on and why, replaces the TTL (IPv6: the hop limit). So nodes that disagree cannot send a frame round for
 // ever. The values are ones that no client's packet has: see enum trail_ttl.
 //
-// Nodes before 0.4.0 look for the trail in the source address. A frame for such a node keeps its TTL, and comes from:
+// A node with eight interfaces cannot say READS_TTL. A frame for it keeps its TTL, and its source address is made of:
 //
 // - four bytes: the farm's marker;
 // - the sender's number, so that a switch finds each of these addresses at one port;
@@ -100,7 +100,7 @@ __noinline __u32 farm_trail_of(frame_context *ctx)
 	if (likely(ttl < TTL_LAST_HOP || ttl >= TTL_UNSENT))
 		return marked;
 	hops = (TTL_UNSENT + 1 - ttl) / 2;
-	if (marked) // an older node has not counted the hops in the TTL
+	if (marked) // the last hop has not counted in the TTL
 		return (marked & TRAIL_HOPS) > hops ? marked : hops | (marked & TRAIL_SEARCH);
 	return ttl & 1 && is_node_mac(t, ctx, eth->from) ? hops | TRAIL_SEARCH : hops;
 }

@@ -1,8 +1,7 @@
 // SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
 // Ties the tc filter to a pin, so that it ends with farmd's other pins. A filter in a qdisc would else stay for good.
 //
-// Releases before 0.4.0 know no tc filter, but they remove that pin just before they attach their own filter to XDP
-// (farmd/filter/fence.py). Ours goes on for a moment longer, so that no frame passes unfiltered.
+// The filter goes on for a moment without its pin, so that no frame passes unfiltered while another takes its place.
 #ifndef FARM_TIE_H
 #define FARM_TIE_H
 

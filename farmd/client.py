@@ -279,12 +279,11 @@ class Client:
         self, body: dict[str, Any], file_entries: Sequence[str] | None, options: Mapping[str, object]
     ) -> Answer[BlockResult]:
         """Post a change of the block list: `body`, with `file_entries` and those `options` that are set."""
-        from farmd.compat.block_sources import send_block
 
         body |= {key: value for key, value in options.items() if value not in (None, False)}
         if file_entries is not None:
             body["file_entries"] = list(file_entries)
-        return send_block(lambda fields: self._change("POST", "/v1/blocks", "BlockResult", fields, extra_s=20), body)
+        return self._change("POST", "/v1/blocks", "BlockResult", body, extra_s=20)
 
     def explain(
         self,
@@ -468,10 +467,6 @@ class Client:
         `after`.
         """
         return self._call("GET", f"/v1/patch?{urlencode({'run': run, 'after': after})}", "Patch")
-
-    def forget_former_patch(self) -> Answer[Operation]:
-        """Tell a node of release 43bfc5d9 to forget its last patch."""
-        return self._call("POST", "/v1/patch/forget", "Operation", {})
 
     def begin_patch_job(self, job: str, *, command: str = "", reboot: bool = False) -> Answer[Operation]:
         """Run `command` as root on this node, or reboot it. The caller makes up `job`, in hexadecimal digits."""

@@ -176,7 +176,7 @@ def _deb(tree: Path, architecture: str, words: dict[str, str], out: Path, compre
     files = [file for top in ("etc", "usr") for file in _files(tree / top) if file != conffile]
     sums = (f"{hashlib.md5(file.read_bytes()).hexdigest()}  {file.relative_to(tree)}\n" for file in files)
     _write(control / "md5sums", "".join(sums).encode())
-    # Not dpkg's hooks: a conffile stays listed after a downgrade, and release 80bd2e1d then cannot upgrade that node.
+    # Not dpkg's hooks: a conffile stays listed after a downgrade.
     (control / "conffiles").write_text(f"{layout.NEEDRESTART}\n")
     shutil.copyfile(debian / "triggers", control / "triggers")
     for script in ("preinst", "postinst", "prerm", "postrm"):

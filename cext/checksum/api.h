@@ -63,9 +63,6 @@ struct checksum_options {
 	// and no memo. A slash at a path's end includes all below that directory.
 	const char *only;
 	uint64_t only_bytes; // length of `only`
-	// For a source: pairs of a number here and the number that the same user, or group, has on the target.
-	const uint32_t *users, *groups;
-	uint32_t user_pairs, group_pairs;
 	uint32_t unsynced; // a target without a memo does not sync its file system: the caller syncs what was written
 };
 

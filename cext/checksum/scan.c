@@ -104,27 +104,11 @@ int examine(struct scan *scan, int folder, const struct entry *entry, int all, s
 	return 0;
 }
 
-// Returns the number that `pairs` maps `number` to, or `number` itself if it has no pair.
-static uint32_t paired_with(const uint32_t *pairs, uint32_t count, uint32_t number)
-{
-	for (size_t i = 0; i < count; i++)
-		if (pairs[2 * i] == number)
-			return pairs[2 * i + 1];
-	return number;
-}
-
-struct meta meta_for_target(const struct run *run, struct meta meta)
-{
-	meta.uid = paired_with(run->options->users, run->options->user_pairs, meta.uid);
-	meta.gid = paired_with(run->options->groups, run->options->group_pairs, meta.gid);
-	return meta;
-}
-
 // Returns one entry's share of its directory's digest: a hash of name, metadata, attributes and contents.
 static struct digest entry_digest(const struct run *run, const struct entry *entry, const struct examined *examined)
 {
 	const struct secret *secret = &run->secret;
-	const struct meta meta = meta_for_target(run, entry->meta), *m = &meta;
+	const struct meta *m = &entry->meta;
 	struct digest xattrs = {0, 0};
 
 	// The memo knows the entry, so only its name and attempt are hashed. If the peer's memo does not know it from

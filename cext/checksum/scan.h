@@ -49,8 +49,6 @@ struct examined {
 // 0, or -1 and errno if the entry is changing: see skip() in scan.c.
 int examine(struct scan *scan, int folder, const struct entry *entry, int all, struct scratch *scratch,
 	    struct examined *examined);
-// Returns `meta` with the target's numbers for its owner and group (`users` and `groups` in api.h).
-struct meta meta_for_target(const struct run *run, struct meta meta);
 // Opens a file for reading, with O_NOATIME if that is permitted.
 int scan_open(int folder, const char *name);
 // Reads the whole directory. 0, or -1 and errno.

@@ -172,10 +172,7 @@ static int list_one(void *context, int folder, const struct entry *entry, struct
 
 	if (added <= 0)
 		return added ? run_fail(run, ENOMEM, "out of memory") : 0;
-	struct entry sent = *entry;
-
-	sent.meta = meta_for_target(run, entry->meta);
-	put_entry(listing->body, &sent, examined.kind, examined.attempt, examined.digest,
+	put_entry(listing->body, entry, examined.kind, examined.attempt, examined.digest,
 		  source_version(&run->secret, entry), examined.link_text, examined.xattrs);
 	if (listing->body->used > FRAME_MAX / 4) {
 		if (send_entries(listing, 0))

@@ -30,8 +30,7 @@ _REMOVAL = 1_000_000_000
 class TokenLimits:
     """What restricts a program's token, besides the role of its account.
 
-    The limits are stored behind the token's hash. Release 43bfc5d9 compares that whole text with a hash, so it carries
-    such an account along, and never accepts its token.
+    The limits are stored behind the token's hash, so a release that does not know them accepts no such token.
     """
 
     application: str = ""

@@ -2,8 +2,7 @@
 """Which person at the OpenID provider owns which account. Pure.
 
 A name at the provider can change, and can pass to somebody else; only `sub` identifies a person (OpenID Connect Core,
-5.7). So the name finds the account once, and from then on `sub` does. Nodes merge their lists as sets. The list is not
-part of the accounts, because release 80bd2e1d refuses an account with a field that it does not know.
+5.7). So the name finds the account once, and from then on `sub` does. Nodes merge their lists as sets.
 """
 
 from __future__ import annotations

@@ -90,7 +90,7 @@ def pooled(nodes: Iterable[Sequence[Votes]]) -> list[Votes]:
     """Add up the votes of several nodes. Each has them by `Symptom`."""
     sums = [Votes()] * len(Symptom)
     for node in nodes:
-        for symptom, votes in zip(Symptom, node, strict=False):  # release 8c51dd8b lacks the last one
+        for symptom, votes in zip(Symptom, node, strict=True):
             sums[symptom] = Votes(sums[symptom].bad + votes.bad, sums[symptom].total + votes.total)
     return sums
 

@@ -217,3 +217,8 @@ def error_from(data: Mapping[str, Any]) -> FarmError:
     error = error_of(data["code"], data["subject"], data["cause"], data["next_step"], data.get("accept", ""))
     error.finding, error.values = data.get("finding", ""), data.get("values", {})
     return error
+
+
+def remedy_of(refusal: FarmError) -> str:
+    """Return the next step of `refusal` without the hint at `--accept`."""
+    return refusal.next_step.removesuffix(option_to(refusal.accept))

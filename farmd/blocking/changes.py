@@ -72,8 +72,8 @@ def source_of(kind: SourceKind, name: str, node: str, by: str, is_removal: bool)
 def encode_change(change: BlockChange) -> ChangeRow:
     """Serialize a change. The inverse of `decode_change`.
 
-    Nodes of release 43bfc5d9 know no sources, but store these five values and pass them on unchanged. So the source
-    travels in the author, after a tab. The end of an allowance is negative, which those nodes take for a removal.
+    The five values are a row of the stored table. The source follows the author after a tab, and the end of an
+    allowance is negative.
     """
     author = change.by.replace("\t", " ")
     if change.source.kind is not SourceKind.PERSON:

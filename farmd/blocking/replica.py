@@ -35,7 +35,6 @@ class ChangesPage(TypedDict):
     has_more: bool
     addresses: str
     networks: NotRequired[str]
-    """Nodes of release 43bfc5d9 send none."""
 
 
 class BlockReplica:

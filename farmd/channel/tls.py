@@ -39,12 +39,12 @@ def pumped(sock: socket.socket, keys: Keys, peer: str, *, server: bool) -> Itera
     `peer` is the name that the peer's certificate must have, and `server` says whether this side accepted the
     connection. Raises FarmError if the handshake fails.
     """
-    with _shake_hands(sock, keys, peer, server=server) as tls, in_plain(tls) as plain:
+    with _shake_hands(sock, keys, peer, server=server) as tls, _in_plain(tls) as plain:
         yield plain
 
 
 @contextlib.contextmanager
-def in_plain(tls: ssl.SSLSocket) -> Iterator[socket.socket]:
+def _in_plain(tls: ssl.SSLSocket) -> Iterator[socket.socket]:
     """Yield a plain socket whose bytes a thread relays both ways over the established connection `tls`."""
     caller_end, pump_end = socket.socketpair()
     pump = threading.Thread(target=_pump, args=(pump_end, tls), name="mirror-tls")

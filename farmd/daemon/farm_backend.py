@@ -42,7 +42,7 @@ from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.filter.control import Filter, Probe
 from farmd.filter.meter import TrafficMeter
 from farmd.filter.reasons import verdict_of
-from farmd.findings.catalogue.api import NO_SUCH_FARM_MEMBER, NO_SUCH_GROUP, NO_SUCH_PATH, PEER_TOO_OLD
+from farmd.findings.catalogue.api import NO_SUCH_FARM_MEMBER, NO_SUCH_GROUP, NO_SUCH_PATH
 from farmd.findings.catalogue.footprint import DRAIN_WOULD_LOSE_DATA
 from farmd.findings.catalogue.member_commands import (
     ALONE_ONLY_LOCALLY,
@@ -240,13 +240,7 @@ class DaemonBackend(ServerBackend):
 
     async def _forward_drain(self, target: Member, reason: str | None, owner: str) -> Operation:
         """Ask the node `target` to drain itself for `reason`, and return its answer. `owner` is as for `drain`."""
-        if owner:
-            try:
-                return await self._forward_command(target, "drain", {"reason": reason, "owner": owner})
-            except FarmError as error:
-                if not PEER_TOO_OLD.matches(error):  # Release 43bfc5d9 knows no owners.
-                    raise
-        return await self._forward_command(target, "drain", {"reason": reason})
+        return await self._forward_command(target, "drain", {"reason": reason, "owner": owner})
 
     async def end_own_drain(self, member: str, owner: str) -> Operation:
         """End the drain of `member` if it is that of the operation `owner`. Another drain stays, as does a leave.

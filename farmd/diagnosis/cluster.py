@@ -7,7 +7,6 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, cast
 
-from farmd.compat.subjects import subject_of
 from farmd.diagnosis.serving import Serving, is_about_rule, serving
 from farmd.findings.finding import Finding, FindingKind, Severity, Subject
 from farmd.model.cluster.nodes import SILENT
@@ -40,8 +39,8 @@ class ObservedFinding:
 
     @property
     def code(self) -> str:
-        """The finding's code; empty for a problem from release 80bd2e1d, which sends none."""
-        return self.problem.get("code", "")
+        """The finding's code."""
+        return self.problem["code"]
 
     @property
     def values(self) -> Mapping[str, Any]:
@@ -91,11 +90,11 @@ class AskedCluster:
         """
         for node, status in self.statuses.items():
             for problem in status["problems"]:
-                subject = subject_of(problem)
+                subject = problem["subject"]
                 probed = {rule["group"] for rule in self.view["rules"] if is_about_rule(problem, rule)}
-                services = subject.services or tuple(sorted(probed))
+                services = tuple(subject["services"] or sorted(probed))
                 if not self.is_being_set_up(services):
-                    whole = Subject(subject.nodes or (node,), services, subject.resource)
+                    whole = Subject(tuple(subject["nodes"] or [node]), services, subject["resource"])
                     yield self.without_guess(ObservedFinding(problem, whole, node))
 
     def without_guess(self, observation: ObservedFinding) -> ObservedFinding:
@@ -167,9 +166,6 @@ def is_explained(status: FarmStatus) -> bool:
     return any(problem.get("explains_all") for problem in status["problems"])
 
 
-def _authority(status: FarmStatus) -> tuple[bool, int, bool]:
-    """Return the sort key for how much the view in `status` counts: lease, then epoch, then having a forecast.
-
-    Nodes of release 80bd2e1d make no forecast.
-    """
-    return status["lease"]["valid"], status["view"]["epoch"] if status["view"] else 0, "if_fails" in status
+def _authority(status: FarmStatus) -> tuple[bool, int]:
+    """Return the sort key for how much the view in `status` counts: lease, then epoch."""
+    return status["lease"]["valid"], status["view"]["epoch"] if status["view"] else 0

@@ -63,7 +63,7 @@ def lasting_outages(cluster: AskedCluster, problems: Sequence[ObservedFinding]) 
         if unstarted and not any(problem.is_a(NO_LEASE) for problem in problems):
             if everything.services:  # As after `farmctl cluster restore`.
                 yield replace(unstarted, reach=everything)
-        elif all(problem.code for problem in problems):  # Release 80bd2e1d sends no codes.
+        else:
             action = next((problem.problem.get("order", "") for problem in problems if problem.is_a(NO_LEASE)), "")
             no_quorum = recovery.NO_QUORUM.variant(action=action)(left=list(statuses), away=away)
             yield ObservedFinding.of(no_quorum, *statuses, reach=everything)

@@ -7,14 +7,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from farmd.compat.stories import completed_story
 from farmd.diagnosis import rules
 from farmd.diagnosis.applications import applications, jobs_modules, whole_services
 from farmd.diagnosis.cluster import AskedCluster, ObservedFinding, read_cluster, view_of
 from farmd.diagnosis.table import ServiceRow, service_table
 from farmd.diagnosis.verdict import HealthJudge, ServiceState, ServiceVerdict
 from farmd.diagnosis.wording import ProblemCause, Wording, summary
-from farmd.model.storydata import StoryData, with_sentences
+from farmd.model.storydata import StoryData, completed_story, with_sentences
 
 if TYPE_CHECKING:
     from farmd.diagnosis.causes import CauseFinder
@@ -107,7 +106,7 @@ class ClusterDiagnosis:
 
     def as_data(self) -> dict[str, object]:
         """Return the diagnosis as the keys `healthy`, `unhealthy_because` and `verdicts` of a `FarmStatus`."""
-        # Release f4aa1ade undoes its upgrade if the new status has one more `"state": "failed"`, wherever that is.
+        # `upgrade-server` undoes an upgrade if the new status has one more `"state": "failed"`, wherever that is.
         reasons = [{key: value for key, value in reason.items() if key != "values"} for reason in self.reasons]
         keys = ("name", "state", "nodes", "why", "code")
         verdicts = [{key: getattr(service, key) for key in keys} for service in self.services]

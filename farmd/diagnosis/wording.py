@@ -32,8 +32,8 @@ class ProblemCause:
 
     @property
     def code(self) -> str:
-        """The problem's code; empty for a problem from release 80bd2e1d, which sends none."""
-        return self.problem.get("code", "")
+        """The problem's code."""
+        return self.problem["code"]
 
     @property
     def identity(self) -> tuple[str, Subject]:

@@ -35,10 +35,7 @@ _INTERFACE = 1 << 63
 _MARK = "fenced-"
 """Dangling symbolic links among the pins name the interfaces that have the fence and no filter."""
 TIE = f"{_MARK}0"
-"""The name of the pin that keeps the tc filter going (`ebpf/tie.h`).
-
-Note that release 80bd2e1d takes it for the mark of an interface that it does not use, and removes it.
-"""
+"""The name of the pin that keeps the tc filter going (`ebpf/tie.h`)."""
 _QDISC = "qdisc-"
 """The prefix of the dangling symbolic links that name the interfaces on which farmd has made the qdisc `clsact`."""
 _NOT_ATTACHED = "the filter for outgoing packets cannot be attached"

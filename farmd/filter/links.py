@@ -145,7 +145,7 @@ def update(programs: FilterPrograms, pin_dir: Path, ifindex: int) -> bool:
     if _has_link(pin_dir, ifindex):
         with FilterLink.get(link_pin(pin_dir, ifindex)) as link:
             link.update(programs.xdp)
-        ingress.detach_filter(ifindex, pin_dir)  # Left by a change of mode that broke off, or under release 80bd2e1d.
+        ingress.detach_filter(ifindex, pin_dir)  # Left by a change of mode that broke off.
     elif ingress.program_on(ifindex, pin_dir):
         ingress.attach_filter(programs.tc, ifindex, pin_dir)
     else:

@@ -43,7 +43,7 @@ class SafeguardCheck:
         Updates `findings`. Raises KernelError, OSError.
         """
         if waiting.newest_pin_dir(config.pin_dir) != config.pin_dir or not (config.pin_dir / "fence").exists():
-            self.close()  # What is attached may be of release 80bd2e1d, which knows no proofs.
+            self.close()  # What is attached may be another filter, or none.
             return []
         proofs = self._proofs = self._proofs or Proofs()
         macs = {facts.name: facts.mac for facts in interfaces}

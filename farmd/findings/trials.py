@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 def failure_of(trial: TrialData) -> str:
     """Return why the standby would not serve, according to its drill `trial`; "" if nothing says so.
 
-    Release f4aa1ade lacks the key `failure`.
+    What release f4aa1ade has stored lacks the key `failure`.
     """
     return trial.get("failure", "" if trial["good"] else trial["text"])
 

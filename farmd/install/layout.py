@@ -57,7 +57,7 @@ def installed_kind() -> Kind | None:
     try:
         return Kind(_KIND.read_text().strip())
     except (FileNotFoundError, ValueError):
-        return Kind.DEB if PYTHON.is_symlink() else None  # The .deb of release 80bd2e1d does not say it.
+        return None
 
 
 def write_installed_kind(root: Path, kind: Kind) -> None:

@@ -77,6 +77,7 @@ def plan_install() -> ChangePlan:
 def install() -> str:
     """Copy this farmd to the system, enable its units, and restart them. Returns what was done. Raises FarmError."""
     interpreter = _interpreter()
+    _run("refuse_old_release", "farmctl node install")
     is_first = layout.installed_kind() is None
     umask = os.umask(0o022)  # farm-web is not root.
     try:

@@ -34,8 +34,8 @@ def make_authority(farm: str, former: tuple[str, str] | None = None) -> tuple[st
     The former authority signs the new key. So a server that was away, and knows only the former authority, can tell the
     successor from an impostor.
 
-    A successor has two certificates, with one name and one key. The first lists the succession, where release 80bd2e1d
-    looks for it. Go cannot parse an OID with so large a number, so that certificate has the older label "X509
+    A successor has two certificates, with one name and one key. The first lists the succession, where other nodes look
+    for it. Go cannot parse an OID with so large a number, so that certificate has the older label "X509
     CERTIFICATE", which OpenSSL reads and Go skips. The second is a plain one.
     """
     from cryptography import x509

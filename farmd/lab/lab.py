@@ -550,7 +550,7 @@ def _read_plan(like: LabPlan) -> LabPlan | None:
         kinds = {"profile": Profile, "delivery": Delivery, "attach_mode": AttachMode, "routing": Routing}
         fields = {key: tuple(value) if isinstance(value, list) else value for key, value in fields.items()}
         fields["network_managers"] = tuple(map(NetworkManager, fields.get("network_managers", ())))
-        # What release 80bd2e1d wrote lacks what has come since.
+        # A plan that an earlier release has stored lacks newer keys.
         return replace(like, **fields | {key: kind(fields[key]) for key, kind in kinds.items() if key in fields})
     except FileNotFoundError:
         return None

@@ -157,8 +157,8 @@ class LabPlan:
     router that drops foreign MACs, and floods nothing; a second network is still switched. `balancer`: False leaves
     HAProxy out of delivery `external`, and puts the VIPs on the nodes. `strict_switch`: like a hypervisor's, it
     floods no unknown unicast, and drops every frame that a host sends under a MAC that is not its own. `pool`: nodes
-    that are no whole servers also run the application of `farmd.lab.pool`. `balance`: shares follow load; False
-    leaves the key out of farm.toml, as a node of release f4aa1ade needs it. `edge`: see `farmd.lab.edge`.
+    that are no whole servers also run the application of `farmd.lab.pool`. `balance`: shares follow load.
+    `edge`: see `farmd.lab.edge`.
     `containers`: "docker" or "podman", with Compose, on servers with Debian 13.
     """
 

@@ -149,10 +149,10 @@ class ProblemData(TypedDict):
     severity: str
     text: str
     next_step: str
-    code: NotRequired[str]
-    """Stable, unlike the sentences: `farmctl help CODE` explains it. Nodes of release 80bd2e1d send none."""
+    code: str
+    """Stable, unlike the sentences: `farmctl help CODE` explains it."""
     values: NotRequired[dict[str, Any]]  # What the sentences are made from.
-    subject: NotRequired[SubjectData]
+    subject: SubjectData
     runbook: NotRequired[str]  # The page of the manual that helps.
     module: NotRequired[str]  # The module that the problem is about; without one, the mirror or the group of rules.
     is_data_risk: NotRequired[bool]  # An error for which no planned work waits: some data are on one node only.
@@ -340,7 +340,6 @@ class ModuleData(TypedDict):
     trial: NotRequired[TrialData]
     backup: NotRequired[BackupData]
     paused: NotRequired[bool]
-    settings: NotRequired[dict[str, str]]
     """Only for a single module of mode mirror: a digest of each file that must be the same on its other node."""
     at_boot: NotRequired[str]  # Whether it starts with this server: on, off, or auto, as it was before.
     takeover: NotRequired[str]  # `manual`: only a person moves it to its other node. Else `auto`.

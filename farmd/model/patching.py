@@ -36,8 +36,6 @@ class PatchState:
     finished: list[str] = field(default_factory=list)
     drained: list[str] = field(default_factory=list)
     """The nodes that it has drained, for messages. Only farmd knows whose drain it is by now."""
-    former_drains: dict[str, str] = field(default_factory=dict)
-    """The nodes that a patch of release 43bfc5d9 has left drained, each with the time of that patch's begin."""
     need_reboot: list[str] = field(default_factory=list)
     node: str = ""
     """Whose step it is. The other fields are about that node."""
@@ -80,7 +78,7 @@ class PatchData(TypedDict):
     boot: str
     can_reboot: bool
     operation: NotRequired[str]
-    """Its ident in `/v1/operations`. A patch that an older release runs has none."""
+    """Its ident in `/v1/operations`."""
 
 
 class PatchJobData(TypedDict):

@@ -80,7 +80,7 @@ class SparedKind(StrEnum):
 
 
 class BlockData(TypedDict):
-    """The networks that one command has blocked, or allowed. Nodes of release 43bfc5d9 name no source."""
+    """The networks that one command has blocked, or allowed."""
 
     networks: list[str]
     by: str

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from enum import StrEnum
 from typing import NotRequired, TypedDict
@@ -141,3 +142,26 @@ def with_sentences(story: StoryData, lasting: Sequence[str], present: Sequence[s
     """
     sentences, end = [*lasting, *present], f" {text_of(present)}" if present else ""
     return {**story, "text": text_of(sentences), "sentences": sentences, "lasting": len(lasting), "present": end}
+
+
+def sentences_in(text: str) -> list[str]:
+    """Split a story that was stored as one `text` into its sentences."""
+    return text.removesuffix(".").split(". ") if text else []
+
+
+def completed_story(story: StoryData) -> StoryData:
+    """Return a story with the keys that release 80bd2e1d did not store."""
+    if "sentences" in story:
+        return story
+    text = story["text"]
+    match = re.search(r" It (is not healthy yet|does not serve there yet).*", text, re.DOTALL)
+    present = match[0] if match else ""
+    left = re.fullmatch(r"(\S+) (gave its clients away|was rebooted)", story.get("cause", ""))
+    return {
+        **story,
+        "sentences": sentences_in(text),
+        "lasting": len(sentences_in(text.removesuffix(present))),
+        "present": present,
+        "departed": left[1] if left else "",
+        "was_rebooted": left is not None and left[2] == "was rebooted",
+    }

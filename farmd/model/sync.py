@@ -57,7 +57,7 @@ class SharedPathData(TypedDict):
     """How many names were changed on this node, and are not published."""
     changes: list[ChangeData]
     """The first of these."""
-    removed_count: NotRequired[int]
+    removed_count: int
     """How many of all these were deleted."""
     cause: str
     """Why this node does not get out of its state, or why `auto` does not publish its changes."""

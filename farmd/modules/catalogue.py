@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import hashlib
 import json
 import os
 import re
@@ -243,24 +242,6 @@ def _template_script(services: Sequence[str], which: Callable[[ReadyModule], str
             if _matches_unit(entry, unit):
                 return _expand_specifiers(which(entry).replace("{functions}", entry.functions), unit)
     return ""
-
-
-def settings_digests(services: Sequence[str]) -> dict[str, str]:
-    """Return a digest of each unreplicated settings file that `services` read when they start, by path.
-
-    A standby of release 80bd2e1d compares them with its own.
-    """
-    patterns = {pattern for unit in services for entry in entries_for(unit) for pattern in entry.settings_files}
-    files = sorted(path for pattern in patterns for path in Path("/").glob(pattern.lstrip("/")))
-    return {str(path): digest for path in files if (digest := _digest(path))}
-
-
-def _digest(path: Path) -> str:
-    """Return a short SHA-256 of a file's content; "" if `path` is no file, "unreadable" if access is denied."""
-    try:
-        return hashlib.sha256(path.read_bytes()).hexdigest()[:16] if path.is_file() else ""
-    except PermissionError:  # farmd may not read what only the database's user may, such as a file with a password.
-        return "unreadable"
 
 
 async def plan(

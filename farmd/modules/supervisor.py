@@ -21,7 +21,6 @@ from farmd.base.lack import is_lack
 from farmd.base.phrases import state_word
 from farmd.base.waiting import is_set_within
 from farmd.checks.probe import CheckSymptom
-from farmd.compat.sentences import has_failed_too_often
 from farmd.config.module.values import BootPolicy, CheckKind, ModuleAction, ModuleConfig, ModuleMode
 from farmd.findings.catalogue.operations import CHECKS_DO_NOT_ACT, STOPPED_MODULE_NOT_RESTARTED
 from farmd.findings.catalogue.retries import MODULE_ON_TRIAL
@@ -135,7 +134,7 @@ class ModuleSupervisor:
         )
         self.workers = WorkerKeeper(config, self.checks, worker_calls)
         self.machine.failure = self._file.now.trouble
-        self.machine.has_failed_too_often = has_failed_too_often(self._file.now.trouble)
+        self.machine.has_failed_too_often = _has_failed_too_often(self._file.now.trouble)
         self._work: asyncio.Task[None] | None = None
         self._started = False
         """This farmd has started the application; else it has been running since before farmd started."""
@@ -786,3 +785,11 @@ class ModuleSupervisor:
             self._execute(commands, why)
         else:
             self._update_serving()
+
+
+def _has_failed_too_often(trouble: str) -> bool:
+    """Return whether a module's stored `trouble` text means that it was stopped after too many failures.
+
+    The state files of release 80bd2e1d have only that text.
+    """
+    return trouble.startswith("stopped for good")

@@ -14,7 +14,6 @@ from farmd.base.errors import AnswerLost, DaemonUnreachable, FarmError
 from farmd.base.phrases import duration, listed
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.client import Answer, Client
-from farmd.compat.sentences import is_confirmation
 from farmd.findings.catalogue.consent import PLAN_STALE
 from farmd.findings.catalogue.operations import (
     RELOAD_NOT_ACCEPTED,
@@ -205,7 +204,7 @@ def _before_last_change(now: Mapping[str, Any]) -> int:
         return number
     if newest["is_undo"]:
         raise LAST_CHANGE_UNDONE.error(cause=newest["why"])
-    return max(0, number - (2 if is_confirmation(newest) else 1))
+    return max(0, number - (2 if _is_confirmation(newest) else 1))
 
 
 def _timing_slack() -> int:
@@ -319,3 +318,11 @@ def not_in_force(cluster: Clients, number: int, within_s: float, node: str = "")
     if remedy := _remedy_for_quorum(cluster):
         return REVISION_LATE_NO_QUORUM.error(**late, remedy=remedy)
     return REVISION_LATE.error(**late)
+
+
+def _is_confirmation(revision: Mapping[str, Any]) -> bool:
+    """Return whether the configuration `revision` only confirms the revision before it.
+
+    A stored revision has no field for that, and can gain none: each release must compute the same digest for it.
+    """
+    return bool(revision["why"] == f"revision {revision['number'] - 1} is confirmed")

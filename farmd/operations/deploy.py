@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from farmd.apps import layout
-from farmd.base.errors import BadRequest, FarmError
+from farmd.base.errors import FarmError
 from farmd.base.phrases import counted, listed
 from farmd.config import stacks
 from farmd.findings.catalogue import rolling
@@ -91,11 +91,7 @@ def publish_or_roll_back(cluster: Clients, order: ReleaseOrder, *, scan: bool = 
     looks at every file for changes, not only at those that inotify names.
     """
     wanted: dict[str, Any] = {"version": order.version, "note": order.note, "accept": order.accept, "scan": scan}
-    try:
-        job = FollowedJob(cluster, order.action, order.paths or (), prefers_turns=True, **wanted)
-    except BadRequest:  # As from a node of release 8c51dd8b.
-        yield from sync(cluster, order.action, order.paths or (), **wanted)
-        return
+    job = FollowedJob(cluster, order.action, order.paths or (), prefers_turns=True, **wanted)
     yield from job.follow()
     if any(step["step"] == "needs-turns" for step in job.steps):
         yield from follower.start(cluster, "deploy", replace(order, force=True))

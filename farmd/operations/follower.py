@@ -7,11 +7,8 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
-from farmd.base.errors import FarmError, NotFound
+from farmd.base.errors import FarmError
 from farmd.base.net.codec import from_json, to_json
-from farmd.compat.operations import downgraded_progress
-from farmd.findings.catalogue.api import NO_SUCH_PATH
-from farmd.findings.catalogue.rolling import ROLL_PEER_TOO_OLD
 from farmd.findings.catalogue.runner import OPERATION_DIED, OPERATION_ENDED
 from farmd.model.operations import IN_LINE, OperationPhase, OperationProgress, OperationRecord
 from farmd.model.plans import ChangePlan
@@ -31,12 +28,7 @@ _LAST_STEP_TRIES = 5
 
 def begin(cluster: Clients, kind: str, order: object) -> str:
     """Have the node of `cluster` begin an operation of `kind` with the dataclass `order`, and return its ident."""
-    try:
-        answer = cluster.patient(_BEGIN_S).client().begin_operation(kind, to_json(order))
-    except NotFound as error:
-        if cluster.node is None or not NO_SUCH_PATH.matches(error):
-            raise
-        raise ROLL_PEER_TOO_OLD.error(nodes=[cluster.node], what="command that goes node by node") from error
+    answer = cluster.patient(_BEGIN_S).client().begin_operation(kind, to_json(order))
     return str(answer.data["record"]["ident"])
 
 
@@ -163,17 +155,12 @@ class _Follower:
     def _fetch(self) -> tuple[OperationProgress, bool]:
         """Fetch the record and the new steps from the leader, or else the record alone. Say which of the two it is."""
         run = self.record.run if self.record else 0
-        try:
-            answer = retry(
-                lambda: self._cluster.client().operation(self.name, run, self._seen),
-                _RESTART_S if self.record else 0,
-                is_unreached,
-                _AGAIN_S,
-            )
-        except NotFound:
-            if self.record is None or self.record.kind != "upgrade":
-                raise
-            return downgraded_progress(self._cluster.on(self.record.leader).client(), self.record, self._seen), False
+        answer = retry(
+            lambda: self._cluster.client().operation(self.name, run, self._seen),
+            _RESTART_S if self.record else 0,
+            is_unreached,
+            _AGAIN_S,
+        )
         record = answer.data["record"]
         if record["leader"] == answer.node:
             return answer.data, True

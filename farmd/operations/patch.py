@@ -13,21 +13,20 @@ from dataclasses import replace
 from functools import partial
 from typing import TypeVar
 
-from farmd.base.errors import FarmError, NotFound
+from farmd.base.errors import FarmError
 from farmd.base.phrases import listed
 from farmd.base.terminal import printable
 from farmd.client import Client
-from farmd.compat.patching import is_former_drain, take_over_former_patch
 from farmd.diagnosis.sparing import replicas_behind, why_needed
 from farmd.findings.catalogue import patching
 from farmd.findings.catalogue.api import WITHIN_OUT_OF_RANGE
-from farmd.findings.catalogue.rolling import ROLL_BUSY, ROLL_PEER_TOO_OLD
+from farmd.findings.catalogue.rolling import ROLL_BUSY
 from farmd.findings.catalogue.sparing import NEEDED_FOR_QUORUM
 from farmd.findings.finding import Finding, reworded
 from farmd.install.system_update import REPORT_SCRIPT, UPDATE_SCRIPT, parse_report
 from farmd.model.answers import FarmStatus, MemberData
 from farmd.model.cluster.nodes import MemberState, Role
-from farmd.model.patching import DRAIN_OWNER, PatchData, PatchOrder, PatchState
+from farmd.model.patching import DRAIN_OWNER, PatchOrder, PatchState
 from farmd.model.plans import ChangePlan, PlanStep
 from farmd.model.rolling import START_S
 from farmd.operations.clients import Clients
@@ -106,14 +105,10 @@ class _Patch:
                     yield Progress("undrain", f"{node}: gets its clients again as soon as its checks pass", node)
 
     def _refuse_unfit(self) -> None:
-        """Raise Refused if a node that is present and not patched yet is too old, or cannot reboot as ordered."""
-        former_drains = dict(self._run.record.inherited.get("former_drains", {}) if not self._state.finished else {})
+        """Raise Refused if a node that is present and not patched yet cannot reboot as ordered."""
         for node, member in self._run.members().items():
-            if node in self._state.finished or member["state"] in AWAY:
-                continue
-            last_patch = self._retry(partial(_last_patch_if_fit, self._client(node), node, self._order))
-            former_drains |= take_over_former_patch(self._client(node), node, last_patch)
-        self._state.former_drains |= former_drains
+            if node not in self._state.finished and member["state"] not in AWAY:
+                self._retry(partial(_require_reboot, self._client(node), node, self._order))
 
     # -- a node's step ----------------------------------------------------------------------------------------------
 
@@ -302,10 +297,7 @@ class _Patch:
     def _end_drain(self, node: str) -> bool:
         """End the drain of `node` if it is a patch's, and return whether the node is not drained now."""
         state, client = self._state, self._cluster.client()
-        since = state.former_drains.get(node)
-        is_former = since is not None and is_former_drain(map(self._client, self._run.members()), node, since)
-        is_ended = self._retry(lambda: client.ready(node, owner="" if is_former else DRAIN_OWNER)).data["accepted"]
-        state.former_drains.pop(node, None)
+        is_ended = self._retry(lambda: client.ready(node, owner=DRAIN_OWNER)).data["accepted"]
         state.drained = [drained for drained in state.drained if drained != node]
         return is_ended
 
@@ -382,15 +374,11 @@ def _next_node(status: FarmStatus, others: dict[str, FarmStatus | str], finished
     return min((node for node in members if node not in finished), key=importance, default="")
 
 
-def _last_patch_if_fit(client: Client, node: str, order: PatchOrder) -> PatchData:
-    """Fetch the last patch of `node`. Raises Refused if the node is too old, or cannot reboot as `order` says."""
-    try:
-        last_patch = client.patch().data
-    except NotFound:
-        raise ROLL_PEER_TOO_OLD.error(nodes=[node], what="patch") from None
-    if order.reboot and not last_patch["can_reboot"]:
+def _require_reboot(client: Client, node: str, order: PatchOrder) -> None:
+    """Raise Refused if `order` wants a reboot, and `node` cannot do one."""
+    can_reboot = client.patch().data["can_reboot"]
+    if order.reboot and not can_reboot:
         raise patching.CANNOT_REBOOT.error(node=node)
-    return last_patch
 
 
 def _plan(cluster: Clients, order: PatchOrder) -> ChangePlan:
@@ -400,7 +388,7 @@ def _plan(cluster: Clients, order: PatchOrder) -> ChangePlan:
     for member in members:
         if member["state"] not in AWAY:
             with suppress(*UNREACHED):  # The run asks again, and waits for the answer.
-                _last_patch_if_fit(cluster.on(member["name"]).client(), member["name"], order)
+                _require_reboot(cluster.on(member["name"]).client(), member["name"], order)
     if not is_busy(status):
         _refuse_unless_first_is_spared(cluster, order)
     steps = []
@@ -445,5 +433,5 @@ KIND = OperationKind(
     plan=_plan,
     undo=lambda run: _Patch(run).undo(),
     is_gentle=True,
-    node_fields=("finished", "drained", "node", "need_reboot", "former_drains"),
+    node_fields=("finished", "drained", "node", "need_reboot"),
 )

@@ -7,8 +7,9 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from farmd.compat.stories import former_owners, sentences_in
 from farmd.model.runtime.events import EventType, MirrorEventType, ModuleEventType
+from farmd.model.storydata import sentences_in
+from farmd.stories.former_events import former_owners
 from farmd.stories.moments import Moment
 
 QUIET_MS = 4_000

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from farmd.compat.stories import cause_of_refusal
 from farmd.findings.catalogue.roles import (
     BOTH_REPLICAS_NEW,
     REPLICA_DIFFERS,
@@ -16,6 +15,7 @@ from farmd.findings.catalogue.roles import (
 )
 from farmd.model.runtime.events import MirrorEventType, ModuleEventType
 from farmd.stories.book import Draft
+from farmd.stories.former_events import cause_of_refusal
 from farmd.stories.moments import Moment
 
 _REFUSALS = {

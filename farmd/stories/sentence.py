@@ -8,9 +8,8 @@ from collections.abc import Collection, Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from farmd.base.phrases import listed, some_of
-from farmd.compat.stories import completed_story, former_owners, waits_for_module
 from farmd.model.runtime.events import EventType, ModuleEventType
-from farmd.model.storydata import StoryData, text_of, with_sentences
+from farmd.model.storydata import StoryData, completed_story, text_of, with_sentences
 from farmd.stories.book import (
     FAILURES,
     FORMER_OWNERS,
@@ -30,6 +29,7 @@ from farmd.stories.downtime import (
     repeated_failures,
     silent_since,
 )
+from farmd.stories.former_events import former_owners, waits_for_module
 from farmd.stories.moments import Moment, span
 from farmd.stories.replicas import accepted_loss, has_caught_up, why_refused
 

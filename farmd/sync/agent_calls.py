@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the daemon may ask of its node's sync agent, since f4aa1ade."""
+"""What the daemon may ask of its node's sync agent."""
 
 from __future__ import annotations
 

@@ -18,7 +18,6 @@ from pathlib import Path
 from farmd.apps import layout, places
 from farmd.base.errors import ConfigError
 from farmd.base.files.durable import replace_file
-from farmd.compat.application_builds import last_prepare_ns
 from farmd.config.app.reader import parse_app
 from farmd.config.app.values import APP_FILE, HOME, AppConfig
 from farmd.config.text_file import MAX_BYTES, decode
@@ -96,7 +95,7 @@ class NodeLocalData:
             self._recorded = set(json.loads(_record_file(self._folder).read_bytes()))
             self._built_ns = _record_file(self._folder).stat().st_mtime_ns
         except FileNotFoundError:
-            self._guessed_from_ns, self._built_ns = last_prepare_ns(self._folder, release, released_ns)
+            self._guessed_from_ns, self._built_ns = _last_prepare_ns(self._folder, release, released_ns)
 
     def strays(self, declared: Collection[str] = (), *, with_changes: bool = True) -> list[str]:
         """Return the first places with stray files outside the folders `declared`. Databases are left out.
@@ -196,3 +195,22 @@ def _touch_record(release: Path, earlier_ns: int) -> None:
 
 def _is_real_folder(path: Path) -> bool:
     return os.path.realpath(path) == str(path) and path.is_dir()
+
+
+def _last_prepare_ns(folder: Path, release: Manifest, released_ns: int) -> tuple[int, int]:
+    """Return when the last `prepare` of `release` in `folder` began and ended; zeros if none has. Raises OSError.
+
+    Up to release 7227c079, farmd noted only the end. It began after the deployment, at `released_ns`,
+    and after the last switch, which changed some file's ctime.
+    """
+    if (mark := trees.lstat_or_none(folder.parent, "prepared")) is None:
+        return 0, 0
+    began_ns = released_ns
+    left = [("", release.root)]
+    while left:
+        name, entry = left.pop()
+        left += [(trees.joined(name, last), child) for last, child in release.listing(entry).items()]
+        file = trees.lstat_or_none(folder, name) if stat.S_ISREG(entry.mode) else None
+        if file and file.st_mtime_ns == entry.mtime_ns and file.st_ctime_ns <= mark.st_mtime_ns:
+            began_ns = max(began_ns, file.st_ctime_ns)
+    return began_ns, mark.st_mtime_ns

@@ -144,12 +144,10 @@ def _receive(node: SyncNode, transaction: Transaction, tree: SharedTree, channel
         raise SYNC_FAILED.error(path=tree.path, me=node.me, cause=f"nothing is mounted at {record.mount}")
     node.refresh(tree, scan=tree.live.is_blind)
     record = node.ledger[tree.path]
-    answer = channel.ask(calls.GetChanges(tree.path, record.version, has_packs=True))
+    answer = channel.ask(calls.GetChanges(tree.path, record.version))
     history = list(answer.history)
     if history and history[-1] > record.version:
-        transaction.receive(
-            tree, channel.peer, calls.NewVersion(history[-1], answer.changes, answer.owners, answer.root)
-        )
+        transaction.receive(tree, channel.peer, calls.NewVersion(history[-1], answer.root))
     return history
 
 

@@ -20,9 +20,7 @@ from typing import Any, TypeVar
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
 from farmd.base.net.rpc_format import Message
-from farmd.compat import sync_peers
 from farmd.findings.catalogue.sync import (
-    DEPLOY_IN_UPGRADE,
     SYNC_BUSY,
     SYNC_FAILED,
     SYNC_INCOMPLETE,
@@ -105,22 +103,6 @@ class CommitCoordinator:
         path being published.
         """
         return sorted([self._node.me, *filter(self.paths_of, self._answers)])
-
-    def outdated(self) -> list[str]:
-        """Return the nodes that keep a shared path being published, and run farmd's release f4aa1ade, which has no
-        packs.
-        """
-        return [name for name in self.holders() if name in self._answers and not self._answers[name].has_packs]
-
-    def without_turns(self) -> list[str]:
-        """Return the nodes whose version of farmd is too old to switch node by node."""
-        witnesses = self._node.settings.witnesses
-        return sorted(name for name, answer in self._answers.items() if not (answer.has_turns or name in witnesses))
-
-    def refuse_older(self) -> None:
-        """Raise Refused if a node's farmd is too old to switch node by node."""
-        if older := self.without_turns():
-            raise DEPLOY_IN_UPGRADE.error(nodes=older)
 
     def paths_of(self, name: str) -> set[str]:
         """Return which of the shared paths being published the node `name` keeps; none if it has left the commit."""
@@ -223,13 +205,7 @@ class CommitCoordinator:
         """
         with self._node.failing(tree.path):
             pin_images(tree.config, manifest)  # The others may ask for them before this node has staged the version.
-        self.offers[tree.path] = calls.NewVersion(version, None, {}, manifest.text(), site)
-        if self.outdated():
-            with self._node.failing(tree.path):
-                old = self._node.current(tree)
-                owners = sync_peers.unpack(self._node, tree, manifest)
-                changes = manifest.changes_since(old) if old else None
-            self.offers[tree.path] = replace(self.offers[tree.path], changes=changes, owners=owners)
+        self.offers[tree.path] = calls.NewVersion(version, manifest.text(), site)
 
     def prepare(self) -> bool:
         """Have each node fetch, stage and validate the versions given to `offer`. Return False if there are none.
@@ -313,10 +289,9 @@ class CommitCoordinator:
     def run_checks(self, within_s: float = 0) -> ResultsByNode:
         """Run the modules' checks on each node that keeps a path being published, and return the outcomes by node.
 
-        Failing checks are repeated for at most `within_s`. Nodes of release f4aa1ade are left out.
+        Failing checks are repeated for at most `within_s`.
         """
-        names = [name for name in self.holders() if name not in self.outdated()]
-        return self.ask(names, calls.RunChecks(within_s), partial(self._node.run_checks, within_s))
+        return self.ask(self.holders(), calls.RunChecks(within_s), partial(self._node.run_checks, within_s))
 
     def _ask(self, name: str, call: calls.SyncPeerCall[_T]) -> _T:
         """Send `call` to the node `name`, pass its steps on, and return its answer."""

@@ -6,7 +6,7 @@ from __future__ import annotations
 import errno
 import os
 import socket
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import closing
 from pathlib import Path
 
@@ -16,53 +16,20 @@ from farmd.sync.changes import ChangeKind, Changes, readable, whole
 from farmd.sync.sandbox import confined, in_thread
 from farmd.trees.checksum import ChecksumRun, Difference, DifferenceKind, Options
 
-Owners = Mapping[str, Mapping[str, int]]
-"""The numbers of the `user`s and `group`s that own a tree's files, by name."""
-Renumbering = Mapping[str, Sequence[Sequence[int]]]
-"""For `user` and `group`: pairs of the source's number and the target's."""
-
 _SILENCE_S = 300.0
-"""A busy disk may stall an end for long. A dead peer is noticed sooner, by TCP."""
+"""A busy disk may stall an end for long."""
 
 
-def selection(source: Path, changes: Changes | None) -> list[str] | None:
-    """Convert `changes` to the checksum engine's `only` list; None, which is the whole tree, stays None.
-
-    See `farmd.mirror.resync.recheck`.
-    """
-    if changes is None:
-        return None
+def _selection(source: Path, changes: Changes) -> list[str]:
+    """Convert `changes` to the checksum engine's `only` list. See `farmd.mirror.resync.recheck`."""
     names = [trees.joined(name, ".") if kind is ChangeKind.PERMISSIONS else name for name, kind in changes.items()]
     return names + [f"{name}/" for name in whole(changes) if trees.is_directory(source, name)]
 
 
-def engine(
-    root: Path,
-    path: str,
-    only: Sequence[str] | None,
-    patterns: trees.Patterns,
-    renumbering: Renumbering | None = None,
-) -> ChecksumRun:
-    """Create the sending or receiving end of a copy by the checksum engine, for the directory `root`.
-
-    `path` is its name in errors. `only` limits the copy to those names (None: all), `patterns` are excluded, and
-    `renumbering` maps the source's user and group ids to the target's. The caller closes the result, and flushes what
-    it writes.
-    """
-    users, groups = (tuple((a, b) for a, b in (renumbering or {}).get(kind, ())) for kind in ("user", "group"))
-    names = None if only is None else tuple(map(os.fsencode, only))
-    return ChecksumRun(
-        Options(
-            root,
-            only=names,
-            excluded=patterns,
-            name=path,
-            timeout_s=_SILENCE_S,
-            users=users,
-            groups=groups,
-            unsynced=True,
-        )
-    )
+def _engine(root: Path, path: str, only: Sequence[str], patterns: trees.Patterns) -> ChecksumRun:
+    """Create one end of a copy of the names `only` in the directory `root`. The caller flushes what it writes."""
+    names = tuple(map(os.fsencode, only))
+    return ChecksumRun(Options(root, only=names, excluded=patterns, name=path, timeout_s=_SILENCE_S, unsynced=True))
 
 
 def copy(source: Path, target: Path, changes: Changes, path: str, patterns: trees.Patterns) -> None:
@@ -71,8 +38,8 @@ def copy(source: Path, target: Path, changes: Changes, path: str, patterns: tree
     `target` must have the directories above the changes, and the copy can write nowhere else. `path` is the shared path
     that errors name. Raises FarmError, OSError.
     """
-    only = selection(source, changes)
-    reading, writing = engine(source, path, only, patterns), engine(target, path, only, patterns)
+    only = _selection(source, changes)
+    reading, writing = _engine(source, path, only, patterns), _engine(target, path, only, patterns)
 
     def work() -> None:
         """Run the engine's source and target ends against each other over a socket pair."""
@@ -87,10 +54,10 @@ def copy(source: Path, target: Path, changes: Changes, path: str, patterns: tree
 
     with closing(reading), closing(writing):
         confined(work, target)
-        refuse_uncopied(writing.findings(), path)
+        _refuse_uncopied(writing.findings(), path)
 
 
-def refuse_uncopied(findings: Iterable[Difference], path: str) -> None:
+def _refuse_uncopied(findings: Iterable[Difference], path: str) -> None:
     """Raise FarmError if the `findings` of a copy show a file that was unreadable or kept changing."""
     for finding in findings:
         if finding.kind in (DifferenceKind.CHANGING, DifferenceKind.UNREADABLE):

@@ -16,7 +16,7 @@ from farmd.sync.versions import Version
 def deployed_in(history: Sequence[Version]) -> tuple[str, ...]:
     """Return the folders of a shared path that `farmctl deploy` fills, according to its versions in `history`.
 
-    The newest version that lists them counts: a node of release 43bfc5d9 does not pass them on.
+    The newest version that lists them counts: release 43bfc5d9 has stored versions without them.
     """
     return next((version.deployed for version in reversed(history) if version.deployed is not None), ())
 

@@ -62,7 +62,6 @@ class ReleaseJob:
         nodes = self._all
         with nodes.locked():
             nodes.is_stale(self._tree)
-            nodes.refuse_older()
             manifest, changes = self._record_release()
             if changes:
                 version = nodes.next_release(self._tree, changes, [self._site])

@@ -137,7 +137,5 @@ def _local_change_finding(me: str, path: SharedPathData) -> Finding:
     """Return the finding for unpublished local changes or deletions in the shared `path`."""
     names = [change["name"] or "." for change in path["changes"][:_NAMED]]
     names += [f"{path['change_count'] - _NAMED:,} more"] if path["change_count"] > _NAMED else []
-    # The agent of release 8c51dd8b does not count them, and `changes` has only the first names.
-    removed_count = path.get("removed_count", sum(change["kind"] == "removed" for change in path["changes"]))
-    kind = SYNC_LOCAL_DELETION if removed_count and path["state"] == "current" else SYNC_LOCAL_CHANGE
+    kind = SYNC_LOCAL_DELETION if path["removed_count"] and path["state"] == "current" else SYNC_LOCAL_CHANGE
     return kind(me=me, path=path["path"], cause=path["cause"], names=names)

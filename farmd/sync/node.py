@@ -18,13 +18,12 @@ from farmd.apps.places import example_folder
 from farmd.base.clock import boot_id, utc_of_s, utc_text
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.client import Client
-from farmd.compat import sync_store
 from farmd.config.shared_paths import SharedPath
 from farmd.findings.catalogue.application_data import DATABASE_FILE, UNDECLARED_FILES
 from farmd.findings.catalogue.sync import NOT_SHARED, SYNC_BUSY, SYNC_FAILED
 from farmd.model.rolling import CheckOutcome
 from farmd.model.sync import ReleaseData, SharedPathData, UnprotectedData
-from farmd.sync import copying, trees, wire
+from farmd.sync import copying, trees, unpacked_store, wire
 from farmd.sync.application import load_application
 from farmd.sync.application_data import NodeLocalData, app_of
 from farmd.sync.changes import ChangeKind, Changes, directories_of, first_of, inverted, significant, some_names
@@ -265,7 +264,7 @@ class SyncNode:
         tree.is_untidy = True
         with self.failing(tree.path):
             tree.store.settle()
-            sync_store.migrate(self.ledger, tree.store, tree.path)
+            unpacked_store.migrate(self.ledger, tree.store, tree.path)
             record = self.ledger[tree.path]
             if record.version and not tree.store.holds(record):  # Somebody has removed it.
                 self.ledger.update({tree.path: {"history": (), "roots": (), "heard": record.newest}})

@@ -1,20 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
 """What sync agents ask of each other.
 
-Release f4aa1ade has no packs. `has_packs`, `changes`, `owners` and `FetchVersion` are for it: see `compat.sync_peers`.
+`has_packs`, `has_turns`, `changes` and `owners` never vary, and only release 7227c079 reads them.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Annotated
 
 from farmd.base.net.codec import SPARSE
 from farmd.base.net.declared import DeclaredCall, Reply
 from farmd.model.rolling import CheckOutcome
-from farmd.sync.changes import CheckedChanges
-from farmd.sync.copying import Owners, Renumbering
 from farmd.sync.node import SyncWork
 from farmd.sync.versions import PeerVersions, Version
 
@@ -25,9 +23,8 @@ class LockAnswer:
 
     versions: PeerVersions
     is_ready: bool
-    has_packs: Annotated[bool, SPARSE] = False
-    has_turns: Annotated[bool, SPARSE] = False
-    """It restarts services in its turn, and goes back in a turn of its own. Release 8c51dd8b does not."""
+    has_packs: bool = True
+    has_turns: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,9 +32,9 @@ class ChangesSince:
     """A node's versions of a path."""
 
     history: Sequence[Version]
-    changes: CheckedChanges | None
-    owners: Owners
     root: Annotated[str, SPARSE] = ""
+    changes: str | None = None
+    owners: Mapping[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,11 +42,11 @@ class NewVersion:
     """A version that the sender has in its store."""
 
     version: Version
-    changes: CheckedChanges | None
-    owners: Owners
-    root: Annotated[str, SPARSE] = ""
+    root: str
     site: Annotated[str | None, SPARSE] = None
     """The directory that a deployment fills; None if this is none."""
+    changes: str | None = None
+    owners: Mapping[str, str] = field(default_factory=dict)
 
 
 class SyncPeerCall(DeclaredCall[Reply]):
@@ -60,15 +57,6 @@ class ExchangeVersions(SyncPeerCall[PeerVersions], name="hear"):
     """Learn these versions, and return yours."""
 
     newest: Mapping[str, Version]
-
-
-class FetchVersion(SyncPeerCall[list[str] | None], name="fetch", reply_key="only"):
-    """Return the names to compare, or None for all. Then be the source of a pass, on this connection."""
-
-    path: str
-    version: Version
-    changes: CheckedChanges | None
-    renumbering: Renumbering
 
 
 class FetchBlobs(SyncPeerCall[list[int]], name="blobs", reply_key="lengths"):
@@ -102,7 +90,7 @@ class GetChanges(SyncPeerCall[ChangesSince], name="offer"):
 
     path: str
     since: Version
-    has_packs: Annotated[bool, SPARSE] = False
+    has_packs: bool = True
 
 
 class PrepareVersions(SyncPeerCall[None], name="prepare"):

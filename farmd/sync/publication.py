@@ -97,13 +97,13 @@ class Publication:
         """Publish an earlier version of the requested paths as their next version.
 
         `rejected` is a version that has broken a check; it must still be the current one. With `prefers_turns` in the
-        request, it only reports `needs-turns` if all nodes can switch one by one.
+        request, it only reports `needs-turns`.
         """
         self._node.chosen(self._request.paths)  # It refuses a deployed folder: only a whole path has versions.
         with self._all.locked():
             if rejected and any(self._node.ledger[tree.path].version != rejected for tree in self._trees):
                 raise SYNC_BUSY.error(me=self._node.me, work="a later version")
-            if self._request.prefers_turns and not self._all.without_turns():
+            if self._request.prefers_turns:
                 self._all.report("needs-turns")
                 return
             for path, goal in self._rollback_targets().items():
@@ -196,7 +196,7 @@ class Publication:
 
     def _needs_turns(self, changed: list[tuple[SharedTree, Changes]]) -> bool:
         """Return whether to publish node by node: programs must load the changes, and all paths can be rolled back."""
-        if self._all.without_turns() or not all(self._node.ledger[tree.path].version for tree, _ in changed):
+        if not all(self._node.ledger[tree.path].version for tree, _ in changed):
             return False
         for tree, changes in changed:
             if tree.config.reload or pending_load(tree.config, tree.live.place, significant(changes), None):

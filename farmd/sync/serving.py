@@ -13,8 +13,7 @@ from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
 from farmd.base.net.codec import from_json, to_json
 from farmd.base.net.rpc_format import Message
-from farmd.compat import sync_peers
-from farmd.findings.catalogue.sync import NO_SUCH_VERSION, NOT_SHARED, SYNC_BUSY, SYNC_FAILED
+from farmd.findings.catalogue.sync import NOT_SHARED, SYNC_BUSY, SYNC_FAILED
 from farmd.sync import peer_calls as calls
 from farmd.sync import wire
 from farmd.sync.coordinator import LOCK_S
@@ -71,7 +70,7 @@ class _PeerCall:
         request = self._channel.receive(_FIRST_S)
         try:
             with self._held:
-                while request["ask"] not in (calls.FetchVersion.NAME, calls.UnlockNode.NAME):
+                while request["ask"] != calls.UnlockNode.NAME:
                     if request["ask"] == calls.FetchBlobs.NAME:
                         self._send_blobs(from_json(calls.FetchBlobs, request))
                     elif request["ask"] == calls.FetchImage.NAME:
@@ -79,8 +78,6 @@ class _PeerCall:
                     else:
                         self._channel.send(self._answer(request))
                     request = self._channel.receive()
-            if request["ask"] == calls.FetchVersion.NAME:
-                self._send_version(from_json(calls.FetchVersion, request))
         finally:
             if self._transaction is not None:  # The leader may have died after others have switched.
                 self._on_news()
@@ -96,7 +93,7 @@ class _PeerCall:
                 case calls.LockNode():
                     return call.reply(self._lock(call.work))
                 case calls.GetChanges() if self._transaction is not None:
-                    return call.reply(self._offer(self._tree(call.path), call))
+                    return call.reply(self._offer(self._tree(call.path)))
                 case calls.PrepareVersions() if self._transaction is not None:
                     self._prepare(self._transaction, call)
                 case calls.SwitchTentatively() if self._transaction is not None:
@@ -140,7 +137,7 @@ class _PeerCall:
         is_leader = work is SyncWork.PUBLISHING
         for left in reversed(range(round(LOCK_S / _SERVE_S) if is_leader else 1)):
             if is_leader and node.work is SyncWork.CATCHING_UP:
-                return calls.LockAnswer(node.versions(), is_ready=False, has_packs=True, has_turns=True)
+                return calls.LockAnswer(node.versions(), is_ready=False)
             try:
                 self._held.enter_context(node.locked(work, _SERVE_S))
                 break
@@ -151,22 +148,19 @@ class _PeerCall:
         # An application that has deleted its own files must not keep this node out of other deployments.
         needed = [tree for tree in node.trees.values() if not tree.config.application]
         is_ready = not any(node.state_of(tree) in ("unmounted", "empty") for tree in needed)
-        return calls.LockAnswer(node.versions(), is_ready, has_packs=True, has_turns=True)
+        return calls.LockAnswer(node.versions(), is_ready)
 
     def _report(self, step: str, **values: Any) -> None:
         """Send a `step` of progress to the peer."""
         self._channel.send(to_json(wire.PeerStep(step, values)))
 
-    def _offer(self, tree: SharedTree, call: calls.GetChanges) -> calls.ChangesSince:
+    def _offer(self, tree: SharedTree) -> calls.ChangesSince:
         """Return the history of `tree` and the root of its current version, for a peer that catches up."""
         node = self._node
         node.tidy(tree)
         history = node.ledger[tree.path].history
         current = node.current(tree)
-        if call.has_packs:
-            return calls.ChangesSince(history, None, {}, current.text() if current else "")
-        with node.failing(tree.path):
-            return calls.ChangesSince(history, None, sync_peers.unpack(node, tree, current))
+        return calls.ChangesSince(history, current.text() if current else "")
 
     def _prepare(self, transaction: Transaction, call: calls.PrepareVersions) -> None:
         """Fetch the versions that the peer offers in `call` into `transaction`, and stage and validate them."""
@@ -204,15 +198,3 @@ class _PeerCall:
         self._channel.send(call.reply(lengths))
         for piece in pieces:
             self._channel.write(piece)
-
-    def _send_version(self, call: calls.FetchVersion) -> None:
-        """Send a version's files by the checksum engine, to a peer of release f4aa1ade, which has no packs."""
-        node = self._node
-        try:
-            tree, version = self._tree(call.path), call.version
-            if version not in (node.pending, node.ledger[tree.path].version):
-                raise NO_SUCH_VERSION.error(version=version.number, path=tree.path, me=node.me)
-        except FarmError as error:
-            self._channel.send(error)
-            return
-        sync_peers.send(node, tree, self._channel, call)

@@ -17,7 +17,6 @@ from urllib.parse import quote
 
 from farmd.base.files.durable import replace_file, sync_folder
 from farmd.base.net.codec import SPARSE, from_json, to_json
-from farmd.sync import trees
 from farmd.sync.changes import CheckedChanges
 from farmd.sync.loading import NOTHING_PENDING, PendingLoad
 from farmd.sync.manifest import Manifest, blobs_of
@@ -107,14 +106,13 @@ class PathStore:
 
     def __init__(self, folder: Path, path: str, seed: str) -> None:
         self.folder = folder / quote(path, safe="").replace(".", "%2E")
-        self.scratch = self.folder / "scratch"
         self.packs = Packs(self.folder, seed)
         self.has_garbage = True
         """`prune` may find something."""
         self._is_loaded = False
 
     def settle(self) -> None:
-        """Create and load the store if need be, and drop the blobs and scratch files that no commit has taken."""
+        """Create and load the store if need be, and drop the blobs that no commit has taken."""
         if not self.folder.is_dir():
             self._is_loaded = False
             self.folder.mkdir(0o700, parents=True)
@@ -123,7 +121,6 @@ class PathStore:
             self.packs.load()
             self._is_loaded = True
         self.packs.discard()
-        trees.remove(self.folder, self.scratch.name)
 
     def manifest(self, record: PathRecord, version: Version) -> Manifest:
         """Return the manifest of `version`, which must be in the history of `record`."""

@@ -18,7 +18,6 @@ from typing import Any, Protocol, Self
 from farmd.base.errors import FarmError
 from farmd.base.files.user_tree import pinned_folder
 from farmd.base.privacy import private
-from farmd.compat import sync_peers
 from farmd.config.module.sharing import CERTBOT_FOLDER
 from farmd.findings.catalogue.sync import (
     SYNC_CONFLICT,
@@ -201,9 +200,6 @@ class Transaction:
         old = node.current(tree)
         self._touch(tree)
         with node.failing(tree.path):
-            if not offer.root:  # Release f4aa1ade.
-                self.take(tree, offer.version, sync_peers.receive(node, tree, peer, offer, old))
-                return
             tree.live.locate()
             if old is None and trees.has_entries(tree.live.real, tree.live.patterns):
                 self.record(tree, tree.live.real, TreeRecorder.whole)  # These need not cross the network.

@@ -12,12 +12,12 @@ from math import inf
 
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.log import log
-from farmd.compat.certbot_hooks import migrate_hooks
 from farmd.findings.catalogue.sync import SYNC_BUSY
 from farmd.model.sync import SharedPathData
 from farmd.sync.agent_calls import SyncRequest
 from farmd.sync.application_refusals import is_confined, logged_refusals, prepared_ns
 from farmd.sync.catch_up import ask_others, catch_up
+from farmd.sync.certbot_hooks import migrate_hooks
 from farmd.sync.changes import significant
 from farmd.sync.deployed import deployed_in, spared_changes, without
 from farmd.sync.node import SharedTree, SyncNode, SyncWork

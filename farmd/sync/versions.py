@@ -6,12 +6,12 @@ A publication has one number for the whole cluster. A path's version is the last
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Annotated
 
 from farmd.base.net.codec import SPARSE
-from farmd.compat.sentences import is_undo_note
 
 _MOST_REJECTED = 20
 
@@ -45,7 +45,7 @@ class Version:
     @property
     def is_undo(self) -> bool:
         """Whether farmd has made this version to undo the one before it."""
-        return self.parent_ns in self.rejected_ns or is_undo_note(self.note)
+        return self.parent_ns in self.rejected_ns or _is_undo_note(self.note)
 
 
 NO_VERSION = Version()
@@ -132,3 +132,11 @@ def version_at(history: Sequence[Version], at_ns: int) -> Version | None:
     if later and history[later - 1].at_ns in (at_ns, history[later].parent_ns):
         return history[later - 1]
     return None if history[later].parent_ns else history[later]
+
+
+def _is_undo_note(note: str) -> bool:
+    """Return whether the `note` of a shared path's version says that it undoes a rejected version.
+
+    Release 8c51dd8b has stored only that note.
+    """
+    return re.fullmatch(r"undoes \d+: check .+ failed on \S+", note) is not None

@@ -10,10 +10,9 @@ import json
 import socket
 import ssl
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from functools import cache
-from typing import cast
 
 from farmd.base.errors import FarmError, reason
 from farmd.base.net.codec import from_json
@@ -21,7 +20,7 @@ from farmd.base.net.declared import DeclaredCall, Reply
 from farmd.base.net.rpc_format import Message, answer_line, answer_or_error
 from farmd.channel.framing import HEADER_BYTES, Framing
 from farmd.channel.keys import WITNESS, Keys
-from farmd.channel.tls import in_plain, secured
+from farmd.channel.tls import secured
 from farmd.findings.catalogue.sync import SYNC_UNREACHABLE
 
 _FRAMING = Framing("big", 1 << 29)
@@ -72,14 +71,6 @@ class SyncChannel:
     def allow_stalls(self) -> None:
         """Raise the connection's TCP timeout, so that a peer may stop reading while its disk is busy."""
         self._tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, _STALLED_S * 1000)
-
-    def for_engine(self) -> AbstractContextManager[socket.socket]:
-        """Return a context manager for a plain socket over this connection, for the checksum engine.
-
-        Only peers of release f4aa1ade need that.
-        """
-        self.allow_stalls()
-        return in_plain(cast(ssl.SSLSocket, self._tls))
 
     def cut(self) -> None:
         """Break the connection. Any thread may call this."""

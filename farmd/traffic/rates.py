@@ -62,7 +62,7 @@ def rates_of(parts: Sequence[ServiceTrafficData]) -> TrafficRates:
     answers = [sum(rates) for rates in zip(*by_node, strict=False)]
     requests = sum(answers)
     waited_s = sum(part["response_seconds"] / part["seconds"] for part in parts)
-    plain = sum(part.get("statuses", 0) / part["seconds"] for part in parts)  # release 8c51dd8b counts neither
+    plain = sum(part.get("statuses", 0) / part["seconds"] for part in parts)
     logged = sum(part.get("logged_requests", 0) / part["seconds"] for part in parts)
     return TrafficRates(
         connections_per_second=sum(part["connections"] / part["seconds"] for part in parts),

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """The checksum engine: compares two directories, and can make the target equal to the source. Calls `cext/checksum/`.
 
-A *run*, or *pass*, has two ends (`ChecksumRun`) and a connection that the caller has made. Each node runs one end; only
-`farmd.compat.snapshot` runs both on one node. C does the work, without the GIL. An end may keep a *memo*: a
-file that notes which files were equal, so that the next pass need not read those that are unchanged (`memo.h`).
+A *run*, or *pass*, has two ends (`ChecksumRun`) and a connection that the caller has made. Both may be on one node.
+C does the work, without the GIL. An end may keep a *memo*: a file that notes which files were equal, so that the next
+pass need not read those that are unchanged (`memo.h`).
 
 A *copying pass* (`PassMode.COPY`) makes the target equal. While it runs, the target is a mixture of old and new files.
 In a resync the caller must record the target as not consistent before that pass, and as consistent only after it.
@@ -125,9 +125,6 @@ class Options:
 
     0: `memo` is valid only through the mount that it was made through. See `api.h`.
     """
-    users: tuple[tuple[int, int], ...] = ()
-    """For a source: a user's number here, and on the target. Numbers that are not listed stay as they are."""
-    groups: tuple[tuple[int, int], ...] = ()
     unsynced: bool = False
     """For a target without a memo: do not sync its whole file system at the end. The caller syncs what was written."""
 
@@ -276,10 +273,6 @@ class ChecksumRun:
             "settled_ns": options.settled_ns,
             "only": ffi.NULL if options.only is None else only,
             "only_bytes": len(only),
-            "users": ffi.new("uint32_t[]", [number for pair in options.users for number in pair]),
-            "user_pairs": len(options.users),
-            "groups": ffi.new("uint32_t[]", [number for pair in options.groups for number in pair]),
-            "group_pairs": len(options.groups),
             "unsynced": options.unsynced,
         }
         failure = ffi.new("struct checksum_error *")

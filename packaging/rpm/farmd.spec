@@ -31,6 +31,7 @@ cp -al @TREE@/usr %{buildroot}/
 
 %pre
 @FUNCTIONS@
+refuse_old_release
 drop_wheel
 
 %post

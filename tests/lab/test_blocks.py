@@ -15,7 +15,7 @@ from farmd.config.farm.values import API_PORT
 from farmd.lab import netns
 from farmd.lab.plan import PORT_BY_ADDRESS, VIP
 from farmd.model.refusals import MAX_BLOCKED
-from tests.lab.builds import ROOT, previous_release, started_from, upgrade
+from tests.lab.builds import ROOT
 from tests.support.lab.sync import NODES, farmctl, must
 
 pytestmark = [pytest.mark.root, pytest.mark.lab, pytest.mark.long]
@@ -198,25 +198,3 @@ def test_the_longest_list_is_replaced_by_one_with_other_addresses(farm):
         api.block([], file_entries=[*entries, listed], name="long")
         farm.wait("all have it", lambda other=other: served(farm, (BOT, NEIGHBOUR)) == {other}, seconds=120)
     api.unblock([], name="long")
-
-
-def test_nodes_with_and_without_sources_exchange_blocks_and_agree_after_the_upgrade(make_farm, tmp_path, load):
-    with started_from(previous_release(tmp_path, "43bfc5d9")):
-        farm = add_strangers(make_farm(clients=1, balance=False, console=True))
-    must(farm, "node1", "block", NEIGHBOUR)
-    upgrade(farm, "node1", ROOT)
-
-    must(farm, "node1", "block", "--jail", "repeater", BOT)
-    must(farm, "node1", "block", "--allow", LAN_CLIENT)
-    must(farm, "node2", "block", "--jail", "web", VISITOR)
-    assert served(farm) == {LAN_CLIENT}
-    assert not load(farm, "node3", f"{NEIGHBOUR}\n", "--remove").returncode
-    assert served(farm, [NEIGHBOUR]) == {NEIGHBOUR}
-
-    must(farm, "node1", "block", "--jail", "web", "--remove", BOT)  # The older nodes forget the other jail's ban.
-    for node in NODES[1:]:
-        upgrade(farm, node, ROOT)
-    expected = [("jail", "repeater", BOT), ("person", "root", VISITOR)]
-    farm.wait("all agree", lambda: all(holders(farm, node) == expected for node in NODES), seconds=90)
-    assert served(farm) == {LAN_CLIENT, NEIGHBOUR}
-    assert [farm.lab.api(node).blocks().data["allowed"][0]["networks"] for node in NODES] == [[LAN_CLIENT]] * 3

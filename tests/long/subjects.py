@@ -57,9 +57,6 @@ SUBJECTS = {
     "farmd/__init__.py": _PACKAGE,
     "farmd/base": "*",
     "farmd/model": "*",
-    "farmd/compat": (
-        "released/* mirror/first_release mirror/undo lab/previous_release lab/timing servers/previous* servers/sync"
-    ),
     "farmd/config": f"{_CHANGES} {_MODULES} released/* lab/keepalived servers/keepalived",
     "farmd/config/keepalived": "lab/keepalived servers/keepalived",
     "farmd/config/mirror": f"{_DATABASES} mirror/* released/*",

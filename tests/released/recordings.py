@@ -31,7 +31,7 @@ UPGRADABLE = RECORDED[-1:]
 PREVIOUS = RECORDED[-1]
 _NAMED_BY_USERS = {"pairs", "resources", "settings", "datagrams_dropped", "mounted", "copies", "here"}
 """Objects whose keys are data."""
-_DELETED = {"uptodate", "engine_pid"}
+_DELETED = {"uptodate", "engine_pid", "settings"}
 """Keys of the last release's answers that the changelog withdraws."""
 
 

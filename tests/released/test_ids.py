@@ -4,8 +4,6 @@
 import json
 from pathlib import Path
 
-import pytest
-
 from farmd.cluster.engine.settings.fingerprint import fingerprint
 from farmd.cluster.protocol.core import Node
 from farmd.config.farm.config_id import agreed_text, config_id, placement, with_agreed
@@ -34,9 +32,8 @@ def test_a_configuration_keeps_its_id_and_its_stored_form():
     assert [ids_of(with_agreed(own, one["kept"])) for one in recorded] == recorded
 
 
-@pytest.mark.parametrize("release", ["80bd2e1d", "f4aa1ade"])
-def test_an_engine_passes_on_the_handover_of_a_release_byte_for_byte(release):
-    text = (GOLDEN / f"handover-{release}.json").read_text().strip()
+def test_an_engine_passes_on_the_handover_of_a_release_byte_for_byte():
+    text = (GOLDEN / "handover.json").read_text().strip()
     settings = formed(Farm(3)).hosts[1].node._state.settings
 
     assert json.dumps(Node(settings, 2, 0, handover=json.loads(text)).export_state()) == text

@@ -15,7 +15,6 @@ from farmd.channel.keys import Keys
 from farmd.cli.cluster import backup
 from farmd.cli.main import run
 from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
-from farmd.compat import sync_store
 from farmd.config.mirror import reader as mirror_reader
 from farmd.daemon.runtime.events import EventLog
 from farmd.joining import founding
@@ -28,6 +27,7 @@ from farmd.registers.voter import VoterAsk
 from farmd.registers.voter_disk import VoterDisk
 from farmd.revisions import folder as cluster_folder
 from farmd.revisions.archive import RevisionArchive
+from farmd.sync import unpacked_store
 from farmd.sync.store import PathStore, VersionLedger
 from tests.released import recordings
 
@@ -149,7 +149,7 @@ def test_the_versions_of_a_shared_path_are_there(tmp_path, last):
 
     with closing(store.packs):
         store.settle()
-        sync_store.migrate(ledger, store, "/srv/site")
+        unpacked_store.migrate(ledger, store, "/srv/site")
         store.packs.load()
         record = VersionLedger(folder)["/srv/site"]
         pages = {one.note: store.packs.get(store.manifest(record, one).entry("page").data) for one in record.history}

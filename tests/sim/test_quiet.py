@@ -8,8 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from farmd.cluster.protocol import beating, core
-from farmd.cluster.protocol.values.messages import Heartbeat, Repeat
+from farmd.cluster.protocol import core
 from farmd.cluster.protocol.values.requests import Drain
 from farmd.model.cluster.nodes import MemberState, NodeId
 from farmd.model.cluster.view import Ballot
@@ -118,23 +117,3 @@ def test_a_rest_changes_nothing_of_what_a_node_does(seed: int) -> None:
     with patched([(core, "find_rest", lambda *_: None)]):
         without = history(seed, rests=False)
     assert history(seed) == without
-
-
-def test_a_node_of_the_previous_release_gets_every_heartbeat_in_full() -> None:
-    heartbeat, transmit, got = beating._heartbeat, World._transmit, []
-
-    def as_before(state, now_ns):
-        new = heartbeat(state, now_ns)
-        return replace(new, reads_repeats=False, sparing=False) if state.me == N5 else new
-
-    def watch(world, host, targets, item, is_routine):
-        if host.id == N4 and N5 in targets and isinstance(item, Heartbeat | Repeat):
-            got.append((type(item), is_routine))
-        transmit(world, host, targets, item, is_routine)
-
-    with patched([(beating, "_heartbeat", as_before), (World, "_transmit", watch)]):
-        world = formed(LARGE)
-        got.clear()
-        wait(world, 2 * SECOND + 50 * MS)
-    assert set(got) == {(Heartbeat, False)}
-    assert len(got) >= 20

@@ -44,7 +44,6 @@ MAY_IMPORT: dict[str, set[str]] = {
     "findings": {"model", "base", "balancing", "traffic"},
     "diagnosis": {"model", "base", "findings", "balancing", "traffic"},
     "config": {"model", "base", "findings"},
-    "compat": set(),  # Each file is in the layer of whoever imports it: see `_layer_imports`.
     "client": COMMON,
     "balancing": {"model"},
     "filter": COMMON,
@@ -209,22 +208,13 @@ def _shown(path: Path) -> str:
     return str(path.relative_to(ROOT))
 
 
-def _layer_imports(path: Path) -> Iterator[tuple[str, int]]:
-    """The imports of a file, with each file of `compat` replaced by what that imports."""
-    for module, line in _imports(path):
-        if _package(module) == "compat":
-            yield from ((inner, line) for inner, _ in _layer_imports(ROOT / f"farmd/compat/{module.split('.')[2]}.py"))
-        else:
-            yield module, line
-
-
 def test_packages_import_only_their_lower_layers() -> None:
     wrong = []
     for path in PACKAGE:
         here = _package(_module(path))
-        if here in {None, "compat"}:
+        if here is None:
             continue
-        for module, line in _layer_imports(path):
+        for module, line in _imports(path):
             there = _package(module)
             if there not in {None, here} | MAY_IMPORT[here]:
                 wrong.append(f"{_shown(path)}:{line}: {here} imports {module}")

@@ -22,12 +22,12 @@ from farmd.model.network.rules import Address
 
 @dataclass(frozen=True, slots=True)
 class VersionedReport:
-    """The engine's report, and its release. An engine of release 80bd2e1d names none."""
+    """The engine's report, and its release."""
 
     report: EngineReport
     version: str | None = None
     maps: Annotated[int, SPARSE] = 0
-    """Names the report's view and bitmaps, for `GetReport.known_maps`. An engine of release 43bfc5d9 sends none."""
+    """Names the report's view and bitmaps, for `GetReport.known_maps`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +58,7 @@ class GetReport(EngineCall[VersionedReport], name="report"):
 
 
 class TakePauses(EngineCall[SeenPauses], name="pauses"):
-    """Return the longest pauses since the last such call. An engine of release 80bd2e1d does not know it."""
+    """Return the longest pauses since the last such call."""
 
 
 class Pulse(EngineCall[None], name="pulse"):
@@ -81,7 +81,7 @@ class SetHealth(EngineCall[None], name="hinder"):
     is_unavailable: Annotated[bool, WireName("there")]
     is_commanded: Annotated[bool, WireName("ordered")] = False
     is_last_resort: Annotated[bool, SPARSE] = False
-    """Though unavailable, the node can serve if no node is healthy. An engine of release f4aa1ade ignores it."""
+    """Though unavailable, the node can serve if no node is healthy."""
 
 
 class SetHost(EngineCall[None], name="host"):
@@ -125,7 +125,7 @@ class ForgetHeld(EngineCall[None], name="forget-held"):
 
 
 class ExchangeTraffic(EngineCall[list[HeardTraffic]], name="traffic", reply_key="heard"):
-    """Send these reports, if any, to all peers, and return theirs. An engine of release f4aa1ade does not know it."""
+    """Send these reports, if any, to all peers, and return theirs."""
 
     packed: bytes
     wants_reply: bool
@@ -137,7 +137,8 @@ class SetVips(EngineCall[None], name="service"):
     vips: tuple[Annotated[Address, WireForm(str, ip_address)], ...]
     interfaces: tuple[str, ...]
     mac: bytes
-    reads_ttl: bool = False
+    reads_ttl: bool = True
+    """Only an engine of release 7227c079 reads this."""
 
 
 class AnnounceVips(EngineCall[None], name="announce"):

@@ -504,7 +504,7 @@ class Engine:
                 self._announcer.configure(places := Whereabouts(call.vips, call.interfaces, call.mac or None))
                 self._service.names, self._unattended.expected = places.interfaces, places
                 if self._directed is not None:
-                    self._directed.configure(call.interfaces, reads_ttl=call.reads_ttl)
+                    self._directed.configure(call.interfaces)
             case _:
                 raise UNKNOWN_ENGINE_CALL.error(what=what)
         return {}

@@ -9,14 +9,13 @@ import zlib
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
-from itertools import repeat
 from typing import Annotated, Any, Self
 
 from farmd.base.net.codec import FLAT, ROW, SPARSE, WireForm, WireName, partial_form
 from farmd.cluster.protocol.values.binary import read_voter_set, voter_set_text
 from farmd.cluster.protocol.values.commands import PeerStatus, VoterSetStatus
-from farmd.compat.sentences import engine_warning
 from farmd.findings.catalogue.engine import ENGINE_KINDS
+from farmd.findings.catalogue.network import ENGINE_WARNING
 from farmd.findings.finding import Finding
 from farmd.model.cluster.bitmaps import Bitmaps
 from farmd.model.cluster.buckets import BITMAP_BYTES, bitmap_bytes
@@ -152,8 +151,8 @@ def _encode_warnings(warnings: tuple[Finding, ...]) -> dict[str, Any]:
 
 
 def _decode_warnings(data: dict[str, Any]) -> tuple[Finding, ...]:
-    """Rebuild the findings from the JSON that `_encode_warnings` made. An older engine sends only the sentences."""
-    return tuple(map(_decode_warning, data["warnings"], data.get("findings") or repeat({})))
+    """Rebuild the findings from the JSON that `_encode_warnings` made."""
+    return tuple(map(_decode_warning, data["warnings"], data["findings"]))
 
 
 def _decode_bitmaps(texts: list[str]) -> Bitmaps:
@@ -211,9 +210,6 @@ def _bitmap(text: str) -> int:
 
 
 def _decode_warning(sentence: str, finding_data: Mapping[str, Any]) -> Finding:
-    """Rebuild an engine's warning from its code and values, or wrap its `sentence` if the code is not known.
-
-    An engine of release 80bd2e1d sends no code, and a later one may send a code that this release lacks.
-    """
-    kind = ENGINE_KINDS.get(finding_data.get("code", ""))
-    return kind(**finding_data["values"]) if kind else engine_warning(sentence)
+    """Rebuild an engine's warning. After a downgrade its code may be unknown, and only its `sentence` can be shown."""
+    kind = ENGINE_KINDS.get(finding_data["code"])
+    return kind(**finding_data["values"]) if kind else ENGINE_WARNING(cause=sentence, remedy="")

@@ -2,7 +2,7 @@
 """Rule 1: what a heartbeat says, in which form, and to whom.
 
 A regular heartbeat that differs from the one before only in its numbers goes out as a `Repeat`, and is *routine*: the
-receiver need not wake for it. That needs peers that all say `reads_repeats`.
+receiver need not wake for it.
 
 Two nodes that serve and do not vote *spare* each other: no lease or view needs their heartbeats. Both say `sparing`,
 and each tells the other only its news, and a heartbeat now and then. That the other still lives they learn from the
@@ -48,12 +48,11 @@ def send_regular(state: State, now_ns: int, *, is_extra: bool = False) -> None:
     pace.spared = _spared(state, now_ns)
     _hear_by_voters(state, now_ns, pace.spared)
     message, astray = _heartbeat(state, now_ns), _update_astray(state, now_ns)
-    is_understood = all(peer.last.reads_repeats for peer in state.peers.values() if peer.last is not None)
-    if is_understood and pace.last_full is not None and _says_the_same(message, pace.last_full):
+    if pace.last_full is not None and _says_the_same(message, pace.last_full):
         _repeat(state, pace.last_full, tuple(echo.seq for echo in message.heard), is_extra=is_extra)
     else:
         pace.last_full, pace.repeats = message, 0
-        is_routine = is_understood and state.me not in state.voters and not message.starved
+        is_routine = state.me not in state.voters and not message.starved
         state.out.append(Send(None, message, astray, is_routine=is_routine, is_extra=is_extra))
 
 

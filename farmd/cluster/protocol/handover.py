@@ -134,7 +134,7 @@ def import_state(state: State, now_ns: int, handover: Handover) -> None:
     state.last_started, state.replaced = _unpacked_view(handover["last_started"]), _unpacked_view(handover["replaced"])
     for node, peer_data in handover["peers"].items():
         state.peers[NodeId(int(node))] = _peer(NodeId(int(node)), peer_data)
-    state.fitness.last_resort = frozenset(handover.get("last_resort", ()))  # Not in release f4aa1ade.
+    state.fitness.last_resort = frozenset(handover.get("last_resort", ()))
     for group, cause, count in handover["hindrances"]:
         state.fitness.change(now_ns, group, Unavailability(cause), count)
     _restore_filter(state, handover)

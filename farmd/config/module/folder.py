@@ -66,7 +66,7 @@ def load_any(folder: Path) -> ModuleConfig:
 def plain_file(name: str, data: bytes) -> bytes:
     """Return `data`, the content of the module's file `name`, in the encoding and spellings that every release reads.
 
-    A file that release 80bd2e1d could read is returned unchanged.
+    A file that is so already is returned unchanged.
     """
     from farmd.config.safekit.package import USERCONFIG, in_utf8
 

@@ -252,7 +252,7 @@ class Drills(Controller):
         with suppress(FarmError):
             footprint = await self._nodes.call(primary, "GET", f"{module_path(module)}/footprint", within_s=_REACH_S)
             for name in lists:
-                for problem in footprint.data.get(name, ()):  # A primary of release 43bfc5d9 has only "problems".
+                for problem in footprint.data[name]:
                     return f"{problem['text']}. {problem['next_step']}"
         return ""
 

@@ -22,8 +22,8 @@ from farmd.base.errors import BadRequest, FarmError, PeerError, Refused, TimedOu
 from farmd.base.net.codec import from_json, to_json
 from farmd.base.terminal import printable
 from farmd.base.waiting import in_loose_thread
-from farmd.compat.operations import former_deployments
 from farmd.config.farm.values import FarmConfig
+from farmd.daemon.admin.former_records import former_deployments
 from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
@@ -49,7 +49,7 @@ from farmd.operations.runner import end_by_error, end_by_request
 
 _PROCESS = LastingProcess("farm-operation", "farmd.operations", ())
 _LATEST_LOGS = {"upgrade": "upgrade/progress", "remove": "removal.txt", "restart": "restart.txt"}
-"""Links in the state folder to a kind's latest log. The console reads them, also that of an older release."""
+"""Links in the state folder to a kind's latest log. The console reads them."""
 _RUNNING_S, _STOPPED_S = 2.0, 30.0
 """Seconds between two comparisons of the copies, while an operation is pending or has stopped."""
 _ANSWER_S, _STEER_S, _EXIT_S = 3.0, 25.0, 10.0

@@ -14,8 +14,8 @@ from starlette.requests import Request
 
 from farmd.base.clock import boot_id, utc_text
 from farmd.base.errors import writing
-from farmd.compat.patching import FORMER_UNIT, read_former_patch
 from farmd.config.farm.values import FarmConfig
+from farmd.daemon.admin.former_records import former_patch
 from farmd.daemon.admin.operations import Operations
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.routes import ApiRoute, Query
@@ -27,9 +27,7 @@ from farmd.model.patching import PatchData, PatchJobData
 from farmd.model.runtime.callers import AccessRole
 from farmd.operations.record import OperationLog, text_in
 
-_FORMER = LastingProcess(FORMER_UNIT, "farmd.operations", ())
 _JOB = LastingProcess("farm-patch-job", "farmd.host.recorded_command", ())
-_POLL_S = 1.0
 _KEPT_S = 90 * 24 * 3600
 _PIECE_BYTES = 64 << 10
 
@@ -54,10 +52,8 @@ class Patching(Controller):
         self._one_at_a_time = asyncio.Lock()
 
     async def step(self) -> StepResult:
-        """Adopt the last patch of release 43bfc5d9 once its process has ended, unless a later patch is known."""
-        if await asyncio.to_thread(self._folder.exists) and await self._launcher.runs(_FORMER):
-            return StepResult(again_s=_POLL_S)
-        former = await asyncio.to_thread(read_former_patch, self._folder, self._config.me.name, boot_id())
+        """Adopt the last patch of release 43bfc5d9, unless a later patch is known."""
+        former = await asyncio.to_thread(former_patch, self._folder, self._config.me.name)
         if former is not None and (self._operations.book.find("patch") or former).ident <= former.ident:
             self._operations.book.merge(former)
             self._operations.wake()
@@ -79,16 +75,15 @@ class Patching(Controller):
             boot=boot_id(),
             can_reboot=isinstance(self._launcher, SystemdUnits),
         )
-        known = self._operations.book.find("patch")
-        record = known or await asyncio.to_thread(read_former_patch, self._folder, me, boot_id())
+        record = self._operations.book.find("patch")
         if record is None or record.leader != me:
             return data
         former_logs = [] if record.run else sorted(await asyncio.to_thread(list, self._folder.glob("*.txt")))
         log = former_logs[-1] if former_logs else self._operations.log_of(record)
         after = query.number("after", int, 0, low=0) if request.query_params.get("run") == log.stem else 0
         data["begun_at"] = utc_text(datetime.fromtimestamp(int(record.ident) / 1000, UTC))
-        data["is_done"], data["is_running"] = record.phase is OperationPhase.DONE, record.is_running or known is None
-        data["drained"], data["operation"] = record.state.get("drained", []), record.ident if known else ""
+        data["is_done"], data["is_running"] = record.phase is OperationPhase.DONE, record.is_running
+        data["drained"], data["operation"] = record.state.get("drained", []), record.ident
         data["run"], data["steps"] = log.stem, (await asyncio.to_thread(OperationLog.read, log)).steps[after:]
         return data
 

@@ -19,7 +19,6 @@ from farmd.base.clock import utc_text
 from farmd.base.errors import FarmError, NotPermitted, reason
 from farmd.base.files.durable import replace_file
 from farmd.client import Answer
-from farmd.compat.stories import completed_story
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.context import DaemonContext
@@ -48,6 +47,7 @@ from farmd.model.storydata import (
     StoryFacts,
     StoryList,
     StoryRow,
+    completed_story,
     text_of,
     with_sentences,
 )

@@ -47,8 +47,6 @@ _SUMS = Path("/var/lib/dpkg/info/farmd.md5sums")
 _MOST_BYTES = 200 << 20
 _PIECE_BYTES = 1 << 20
 UNIT = "farm-upgrade"
-UNIT_OF_ALL = "farm-upgrade-all"
-"""The unit in which release 43bfc5d9 upgrades all servers for a person at the console."""
 _ALL, _PROGRESS = "all.package", "progress"
 """The uploaded package for an upgrade of all servers, and the output of the latest such upgrade."""
 _POLL_S = 5.0
@@ -95,9 +93,7 @@ class PackageUpgrade(Controller):
 
     async def _upgrades_all(self) -> bool:
         """Return whether this node runs an upgrade of all nodes."""
-        if await asyncio.to_thread(is_operation_running, self._folder / _PROGRESS):
-            return True
-        return systemd.present() and (await systemd.show(UNIT_OF_ALL)).runs
+        return await asyncio.to_thread(is_operation_running, self._folder / _PROGRESS)
 
     def _emit_end(self, record: OperationLog) -> None:
         """Emit `upgrade.ended` with the result in `record`, or with its last line of output if the upgrade was killed.

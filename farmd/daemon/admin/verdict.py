@@ -18,7 +18,7 @@ from math import inf
 from typing import Any
 
 from farmd.base.clock import utc_text
-from farmd.base.errors import FarmError, NotFound
+from farmd.base.errors import FarmError
 from farmd.base.net.codec import from_json, to_json
 from farmd.base.waiting import to_next
 from farmd.cluster.engine.settings.engine_config import TRAFFIC_WANTED, VOTE_WANTED
@@ -199,9 +199,8 @@ class VerdictKeeper(Controller):
             if node in running:
                 if self._verdict is not None and self._verdict["reporter"] == self._me:
                     self._valid_until_s = -inf  # This node has stood in, and nobody would correct that verdict.
-                with suppress(NotFound):  # An older release.
-                    await self._nodes.call(node, "POST", "/v1/verdict/wake", {}, within_s=_ANSWER_S)
-                    return True
+                await self._nodes.call(node, "POST", "/v1/verdict/wake", {}, within_s=_ANSWER_S)
+                return True
         return False
 
     async def _publish_verdict(self, diagnosis: ClusterDiagnosis) -> None:

@@ -105,8 +105,6 @@ class LockBody(_WithFiles):
     ends: bool
     new_mirrors: Annotated[str, SPARSE] = ""
     """The modules that get a new mirror on this server, one a line."""
-    has_new_timing: Annotated[bool, SPARSE] = False
-    """Ignored. Nodes up to release 8c51dd8b send it."""
 
 
 @dataclass(frozen=True)

@@ -7,17 +7,14 @@ drained node may be rebooting, and the operation may go on from another. A perso
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections.abc import Collection
 from dataclasses import dataclass
-from functools import partial
 from typing import TypedDict
 from urllib.parse import quote
 
 from farmd.base.clock import utc_text
 from farmd.base.errors import FarmError, NotFound
-from farmd.compat.drain_owners import has_person_drained
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
@@ -110,19 +107,13 @@ class DrainOwners(Controller):
 
         Raises FarmError if one of the `present` nodes does not answer, as it may know of a person's drain.
         """
-        notes, older = [], []
-        for node, answer in (await self._nodes.call_all("GET", _path(member), only=present)).items():
-            if isinstance(answer, NotFound):  # Release 43bfc5d9 keeps no notes.
-                older.append(node)
-            elif isinstance(answer, FarmError):
+        owners = set()
+        for answer in (await self._nodes.call_all("GET", _path(member), only=present)).values():
+            if isinstance(answer, FarmError):
                 raise answer
-            elif answer.data["since"]:
-                notes.append(answer.data)
-        if not notes or any(note["owner"] != owner for note in notes):
-            return False
-        since = min(note["since"] for note in notes)
-        asked = (has_person_drained(partial(self._nodes.call, node, "GET"), member, since, owner) for node in older)
-        return not any(await asyncio.gather(*asked))
+            if answer.data["since"]:
+                owners.add(answer.data["owner"])
+        return owners == {owner}
 
     def _write_note(self, member: str, owner: str) -> None:
         """Store on this node that `owner` drains `member`."""

@@ -27,7 +27,6 @@ from farmd.base.errors import DaemonUnreachable, FarmError, writing
 from farmd.base.files.durable import sync_folder
 from farmd.base.net.rpc_format import Message
 from farmd.channel.keys import check_keys
-from farmd.compat.mirror_agent import FirstAgent, check_by_status
 from farmd.config.mirror import reader
 from farmd.config.mirror.reader import (
     FILE,
@@ -42,7 +41,7 @@ from farmd.config.mirror.reader import (
     save,
 )
 from farmd.daemon.mirrors import plans
-from farmd.daemon.mirrors.promotion import named_loss, weigh_promotion
+from farmd.daemon.mirrors.promotion import check_by_status, named_loss, weigh_promotion
 from farmd.daemon.mirrors.status import (
     ServerNames,
     awaits_peer,
@@ -385,8 +384,6 @@ class Mirrors(Controller):
 
     async def _check_stop(self, name: str, options: VerbOptions) -> None:
         """Raise what `stop` would raise, as far as that can be known."""
-        if FirstAgent(self.folder(name)).runs():
-            return
         await self._process(name).wait_for_launch()
         try:
             await self.check(name, "stop", options)
@@ -443,8 +440,6 @@ class Mirrors(Controller):
         `body` has the command's options, such as `force`. Raises FarmError if the agent refuses, which leaves the
         mirror meant to run, or if it neither ran nor was meant to.
         """
-        if (first := FirstAgent(self.folder(name))).runs():
-            return await asyncio.to_thread(first.stop, force=bool(body.force))
         was_wanted = self._is_wanted(name)
         self._set_wanted(name, wanted=False)
         await self._process(name).wait_for_launch()  # Else an agent that does not listen yet would run on.
@@ -575,12 +570,9 @@ class Mirrors(Controller):
         wanted, process = self._is_wanted(name), self._process(name)
         try:
             status: Any = await GetAgentStatus().send(process.ask, within_s=within_s)
-            status.setdefault("outdated", True)  # An agent of release 80bd2e1d does not say it.
         except DaemonUnreachable:
             status = stopped_status(self.folder(name))
-            if (first := FirstAgent(self.folder(name))).runs():
-                status["why"] = first.why
-            elif wanted and (failure := process.failure):
+            if wanted and (failure := process.failure):
                 status["why"] = ". ".join(filter(None, (failure.cause, disk_advice(failure))))
             elif wanted:
                 status["why"] = "farmd is starting it. If this persists, see `farmctl events`"

@@ -6,10 +6,11 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass, replace
 
-from farmd.base.errors import FarmError
-from farmd.compat.sentences import remedy_of
+from farmd.base.errors import FarmError, remedy_of
 from farmd.findings.catalogue.api import NOT_A_LOSS
+from farmd.findings.catalogue.roles import PEER_MAY_BE_PRIMARY, PEER_STAYS_PRIMARY
 from farmd.mirror.connection.agent_calls import VerbOptions
+from farmd.model.mirror.agent_status import AgentStatus
 from farmd.model.mirror.arbiter import SECOND_PRIMARY
 from farmd.model.plans import ChangePlan, Needs, PlanStep, Risk
 
@@ -74,3 +75,15 @@ async def weigh_promotion(check: Callable[[VerbOptions], Awaitable[object]], opt
 
 def _gravity(loss: str | None) -> int:
     return list(_LOSSES).index(loss) if loss in _LOSSES else -1
+
+
+def check_by_status(status: AgentStatus, verb: str, options: VerbOptions) -> bool:
+    """Stand in for `CheckVerb`, which an agent of release 7227c079 lacks. Nor does it refuse a second primary."""
+    is_unguarded = verb == "promote" and status["arbiter"] == "operator" and not options.is_peer_off
+    if is_unguarded and status["role"] != "primary":
+        peer, name = status.get("peer", {}), f"node {3 - status['node']}"
+        if not peer.get("connected") or peer.get("primary") is None:
+            raise PEER_MAY_BE_PRIMARY.error(peer=name, accept=SECOND_PRIMARY)
+        if peer["primary"] and status.get("split"):
+            raise PEER_STAYS_PRIMARY.error(peer=name, accept=SECOND_PRIMARY)
+    return bool(options.give_up) and status.get("newer") == "this"

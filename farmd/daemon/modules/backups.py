@@ -219,8 +219,6 @@ class ModuleBackups:
         if anew or self._shared != self._record:
             with suppress(FarmError, LookupError, TypeError, ValueError):
                 path, body = f"{module_path(self._module)}/backup-record", to_json(self._record)
-                if not self._record.is_held:
-                    del body["is_held"]  # A peer of release 43bfc5d9 refuses the key.
                 answer = await self._nodes.call(self._peer, "POST", path, body, within_s=_ASK_S)
                 if answer.data:  # Else the peer does not have the new settings yet.
                     self.merge_peer_record(from_json(BackupRecord, answer.data))

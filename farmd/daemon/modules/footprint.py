@@ -68,7 +68,7 @@ class InstallationData(TypedDict):
     """kind ModuleInstallation: what a node has of a module outside its mirror."""
 
     settings: dict[str, str]  # A digest for each file.
-    package_settings: NotRequired[dict[str, str]]  # Those that packages list. Release f4aa1ade lacks them.
+    package_settings: dict[str, str]  # Those that packages list.
     packages: dict[str, str]  # The version of each.
     updating: NotRequired[bool]  # A package manager works on them now.
 
@@ -372,10 +372,8 @@ def installation_differences(
 
     A package that only one node has is ignored: it may be another major version that nothing uses.
     """
-    our_settings, their_settings = ours["settings"], theirs["settings"]
-    if "package_settings" in ours and "package_settings" in theirs:
-        our_settings = our_settings | ours["package_settings"]
-        their_settings = their_settings | theirs["package_settings"]
+    our_settings = ours["settings"] | ours["package_settings"]
+    their_settings = theirs["settings"] | theirs["package_settings"]
     findings = []
     if files := sorted(
         path

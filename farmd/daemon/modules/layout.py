@@ -201,7 +201,7 @@ class MirrorChange:
         """Create the missing folders above the mirrored directories as the peer has them; log it if that fails."""
         try:
             await copy_parents(self._nodes, self._peer, [str(path) for path in self._wanted.paths])
-        except FarmError as error:  # The peer is away, or of release f4aa1ade.
+        except FarmError as error:  # The peer is away.
             text = f"gives root the missing folders above its directories. Compare them with those on {self._peer}"
             self._emit("module.unfit", f"{text}, whose owners farmd could not copy: {error.cause}")
 

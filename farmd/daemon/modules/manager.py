@@ -67,7 +67,7 @@ from farmd.model.mirror_change import MirrorChangeData, MirrorChangePlan
 from farmd.model.module_options import MirrorOptions
 from farmd.model.plans import Consent, PlanStep
 from farmd.model.runtime.events import ModuleEventType
-from farmd.modules import catalogue, memory
+from farmd.modules import memory
 from farmd.modules.application import remove_old_overrides
 from farmd.modules.colocation import followed_by
 from farmd.modules.machine import ModuleState, Readiness
@@ -442,7 +442,6 @@ class ModuleManager(Controller):
                 if isinstance(supervisor.placement, SingleInstance)
                 and supervisor.placement.would_follow(moving, data["peer"])
             ]
-            data["settings"] = await asyncio.to_thread(catalogue.settings_digests, data["services"])
         return data
 
     def agents_unfit(self, name: str) -> str:

@@ -10,15 +10,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Sequence
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from farmd.base.errors import FarmError, NotFound
 from farmd.base.net.codec import to_json
 from farmd.base.net.tcp_probe import refusal
 from farmd.base.phrases import in_bytes, listed, some_of
-from farmd.compat.balance import maybe_too_old
-from farmd.compat.handshake import drop_unknown_handshakes
 from farmd.config.edit import Append, Set, edit
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.config.mirror.reader import parse_size
@@ -28,7 +26,7 @@ from farmd.config.module.reader import MODULE_FILE, parse_module
 from farmd.config.module.value_types import MAX_ACCESS_LOGS
 from farmd.config.module.values import MIRROR_PORT, Balance, ModuleConfig, ModuleMode
 from farmd.config.shared_paths import SharedPath, overlap
-from farmd.config.toml_text import inline, tables
+from farmd.config.toml_text import tables
 from farmd.daemon.modules.file_users import refuse_unequal_users
 from farmd.daemon.modules.owners import owner_ids
 from farmd.daemon.modules.requests import (
@@ -55,7 +53,6 @@ from farmd.model.module_options import ReadyOptions
 from farmd.modules import catalogue, website
 from farmd.proxy import plan as proxy_plan
 from farmd.revisions.change_lock import has_majority
-from farmd.revisions.files import AUTHORITY
 
 _KNOCK_S = 1.0
 _MOST_PORTS = 100
@@ -82,9 +79,8 @@ async def plan(
 ) -> PlanData:
     """Plan a module from the template `name` with the options `wanted`, and return its module.toml with notes.
 
-    Nothing is added yet. The other `nodes` are asked for their release, and the standby for its data. `failing` are
-    the modules that do not serve on this node now. Raises as `catalogue.plan` does, and Refused if the mirror could not
-    start.
+    Nothing is added yet. The other `nodes` are asked for their files and data. `failing` are the modules that do not
+    serve on this node now. Raises as `catalogue.plan` does, and Refused if the mirror could not start.
     """
     if name == proxy_plan.TEMPLATE:
         return await asyncio.to_thread(proxy_plan.plan, wanted, config, failing)
@@ -97,21 +93,14 @@ async def plan(
     module_plan = await catalogue.plan(name, wanted, config.me.name, ports, free)
     data = PlanData(text=module_plan.text, notes=list(module_plan.notes), starts_in_seconds=module_plan.start_s)
     data["lease_ms"] = config.timing.lease_ms
-    is_managed = (config.path.parent / AUTHORITY).exists()  # Otherwise no other member gets this file.
-    is_farm = tables(module_plan.text).get("mode", ModuleMode.FARM) == ModuleMode.FARM
-    # Together: each waits long for a member that is away.
-    async with asyncio.TaskGroup() as tasks:
-        if is_managed:
-            tasks.create_task(drop_unknown_handshakes(data, nodes))
-        old = await maybe_too_old(nodes) if is_managed and is_farm else []
-    if is_farm:
+    if tables(module_plan.text).get("mode", ModuleMode.FARM) == ModuleMode.FARM:
         logs = None
         if module_plan.template in sharing.WEB_SERVERS:
-            sites = await _propose_sites(data, module_plan.template, config, old)
+            sites = await _propose_sites(data, module_plan.template, config)
             logs = sites.access_logs
             shared = sharing.proposed_shared_paths(module_plan.template, module_plan.unit, sites.reloads, sites.roots)
             await _propose_shared(data, shared, sites.roots, module_plan.unit, config, nodes)
-        _propose_balance(data, module_plan, logs, config, old)
+        _propose_balance(data, module_plan, logs, config)
     if wanted.image:
         await refuse_unfit_image(wanted.image, module_plan.directories[0])
     if wanted.other:
@@ -128,27 +117,10 @@ async def plan(
         data["text"] = edit(data["text"], *edits, file=MODULE_FILE)
         data["notes"] += ids.notes
         if not _module_of(module_plan.unit, config):
-            old, before_ack = await asyncio.gather(maybe_too_old(nodes), maybe_too_old(nodes, needs_minor=8))
-            _propose_drills(data, wanted.other, old)
+            data["text"] = edit(data["text"], Set(("trial",), "auto"), file=MODULE_FILE)
             if catalogue.unsynced_script([module_plan.unit]):
-                lapses = await _propose_durability(data, module_plan.unit)
-                if not before_ack:
-                    _propose_ack(data, lapses)
+                _propose_ack(data, await _propose_durability(data, module_plan.unit))
     return data
-
-
-def _propose_drills(data: PlanData, standby: str, old: Sequence[str]) -> None:
-    """Turn automatic drills on the node `standby` on in the module's plan `data`.
-
-    If there are `old` nodes, whose farmd may not know that key, add a note instead.
-    """
-    if old:
-        data["notes"].append(
-            f"{standby} will not try the application by itself, because farmd on {listed(old)} is older or does not "
-            'answer. When all nodes run this release, add `trial = "auto"` with `farmctl module edit`'
-        )
-    else:
-        data["text"] = edit(data["text"], Set(("trial",), "auto"), file=MODULE_FILE)
 
 
 async def _propose_durability(data: PlanData, unit: str) -> list[str] | None:
@@ -193,20 +165,11 @@ def _module_of(unit: str, config: FarmConfig) -> ModuleConfig | None:
     return next((module for module in config.modules if names.intersection(module.services)), None)
 
 
-async def _propose_sites(data: PlanData, name: str, config: FarmConfig, old: Sequence[str]) -> website.SiteProposal:
-    """Add the backends and site checks of the web server `name` to the module's plan `data`; return the proposal.
-
-    If there are `old` nodes, whose farmd may not know them, the sites' checks and reloads are replaced by a note.
-    """
+async def _propose_sites(data: PlanData, name: str, config: FarmConfig) -> website.SiteProposal:
+    """Add the backends and site checks of the web server `name` to the module's plan `data`; return the proposal."""
     planned = parse_module(data["text"], Path(name, MODULE_FILE))
     proposal = await website.propose(name, planned, config)
     data["notes"] += proposal.notes
-    if old and (proposal.checks or proposal.reloads):  # Those members lack the key `host`, and the scripts.
-        data["notes"].append(
-            f"sites get no checks and reloads of their own, because farmd on {listed(old)} is older or does not "
-            "answer. When all nodes run this release, add the module again"
-        )
-        proposal = replace(proposal, checks=[], reloads=[])
     services = Set(("services",), [*proposal.services, *planned.services])
     data["text"] = edit(
         data["text"], services, *(Append(("check",), check) for check in proposal.checks), file=MODULE_FILE
@@ -215,17 +178,12 @@ async def _propose_sites(data: PlanData, name: str, config: FarmConfig, old: Seq
 
 
 def _propose_balance(
-    data: PlanData,
-    module_plan: catalogue.ModulePlan,
-    logs: Sequence[str] | None,
-    config: FarmConfig,
-    old: Sequence[str],
+    data: PlanData, module_plan: catalogue.ModulePlan, logs: Sequence[str] | None, config: FarmConfig
 ) -> None:
     """Add balancing by load, and the access logs that it reads, to the module's plan `data`.
 
     An existing module only gets the new logs. `logs` are those that the application's configuration names; for None, a
-    new module gets the usual ones of `module_plan`. If there are `old` nodes, whose farmd may not know these keys, a
-    note is added instead.
+    new module gets the usual ones of `module_plan`.
     """
     module = _module_of(module_plan.unit, config)
     settings: dict[str, object] = {} if module else {"balance": Balance.LOAD.value}
@@ -241,13 +199,6 @@ def _propose_balance(
             f"a module follows {MAX_ACCESS_LOGS} logs at most, so farmd leaves out {some_of(new[room:])}. "
             "Let those sites write to a common log as well, and name that with `farmctl module edit`"
         )
-    if old and settings:
-        lines = listed([f"`{key} = {inline(value)}`" for key, value in settings.items()])
-        data["notes"].append(
-            f"shares will not follow load, because farmd on {listed(old)} is older or does not answer. "
-            f"When all nodes run this release, add {lines} with `farmctl module edit`"
-        )
-        return
     data["text"] = edit(data["text"], *(Set((key,), value) for key, value in settings.items()), file=MODULE_FILE)
 
 

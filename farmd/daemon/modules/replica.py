@@ -5,8 +5,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from farmd.base.errors import FarmError
-from farmd.compat.sentences import remedy_of
+from farmd.base.errors import FarmError, remedy_of
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.findings.catalogue.mirrors import MODULE_SPLIT_BRAIN
 from farmd.model.mirror.agent_status import AgentStatus

@@ -353,7 +353,7 @@ class StandbyTrial(Controller):
         """
         path = f"{module_path(self._supervisor.config.name)}/footprint"
         for peer in set(self._pair.nodes).intersection(self._nodes.others):
-            with suppress(FarmError, KeyError):  # A primary of release 43bfc5d9 lacks the key.
+            with suppress(FarmError):
                 return bool((await self._nodes.call(peer, "GET", path, within_s=_FOOTPRINT_S)).data["unreplicated"])
         return self._record.trying.get(_DATA_STAMP) == str(True)
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Notices that the network drops the frames which the nodes of a directed farm send on to each other.
 
-Frames to and from release 80bd2e1d have a marked source MAC (`ebpf/forward.h`), which a switch or hypervisor may
+Frames for a node with eight interfaces have a marked source MAC (`ebpf/forward.h`), which a switch or hypervisor may
 take for a forgery. Every second each node sends such a peer two sealed probes: a plain one from its own address, and a
 marked one. A dead peer, a cut cable or a full queue loses both kinds. So only a plain probe that comes alone counts
 against the network.
@@ -96,13 +96,13 @@ class ForwardingProbes:
                 place, heard = config.interfaces.index(link.name), self._read(wire)
                 peers = [(node, routes.mac_at(place, node.id)) for node in config.nodes if node != config.me]
                 macs = {mac for _, mac in peers if any(mac)}
-                older = macs & {mac for node, mac in peers if not routes.reads_ttl(place, node.id)}
-                reaching = {mac for node, mac in peers if mac not in older or self._marked_mac(node.id) in heard}
+                marked = macs & {mac for node, mac in peers if not routes.reads_ttl(place, node.id)}
+                reaching = {mac for node, mac in peers if mac not in marked or self._marked_mac(node.id) in heard}
                 lost = lone.end_round(macs & heard, reaching)
                 if lost:
                     self._dropped[link.name] = [node.name for node, mac in peers if mac in lost]
                 for mac in macs:
-                    self._send(wire, mac, [link.mac, self._marked_mac(config.me.id)] if mac in older else [link.mac])
+                    self._send(wire, mac, [link.mac, self._marked_mac(config.me.id)] if mac in marked else [link.mac])
 
     def findings(self) -> list[Finding]:
         """Return a finding for each interface on which peers' marked frames do not arrive."""

@@ -1,8 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """How nodes ask each other for probes, and tell each other the results.
 
-They talk in sealed Ethernet frames, because the firewall under test may close every port. A node of release 80bd2e1d
-sends no such frames, so nobody asks it, and nobody takes it for better or worse.
+They talk in sealed Ethernet frames, because the firewall under test may close every port.
 
 An announcement without news begins with a space. It goes to a socket of its own, and wakes nobody: in a large cluster
 that would cost more than all else. It is read before the next announcement here, and before any other frame.
@@ -66,8 +65,6 @@ class ProbePeer:
     suspect: frozenset[int]
     failed: Mapping[int, Outcome]
     heard_s: float
-    knows_ports: bool = False
-    """Whether the peer can probe any port of a rule. Release f4aa1ade cannot."""
     sources: tuple[Address, ...] = ()
     hosts: tuple[Address, ...] = ()
     """The peer's addresses in all networks with a VIP, and other hosts there. A dead network cannot carry these."""
@@ -260,7 +257,7 @@ class ProbePeers:
     def _store_results(self, link: InterfaceFacts, mac: bytes, message: dict[str, Any]) -> None:
         """Store the probe results in a peer's `message`, and call `on_news` for a new peer or new suspects."""
         node = NodeId(message["node"])
-        passed_ports, suspect_ports = message.get("ports", ((), ()))
+        passed_ports, suspect_ports = message["ports"]
         previous = self._peers.get((node, link.name))
         peer = ProbePeer(
             node,
@@ -271,7 +268,6 @@ class ProbePeers:
             suspect=_decode_subjects(message["suspect"]).union(suspect_ports),
             failed={subject: Outcome(outcome) for subject, outcome in message["failed"]},
             heard_s=time.monotonic(),
-            knows_ports="ports" in message,
             sources=previous.sources if previous else (),
             hosts=previous.hosts if previous else (),
             mtu=message.get("mtu", 0),
@@ -295,15 +291,12 @@ class ProbePeers:
     async def _probe(self, link: InterfaceFacts, mac: bytes, message: dict[str, Any]) -> None:
         """Carry out the probes that `message` requests against the node at `mac`, and send it the outcomes."""
         source = ip_address(message["source"])
-        # Release f4aa1ade names no ports, and does not know the outcome "reset".
-        vip_ports = message.get("at") or [self._rules[index].port for index, _ in message["probes"]]
         probes = [
             probe_of(replace(self._rules[index], port=vip_port), source, port)
-            for (index, port), vip_port in zip(message["probes"], vip_ports, strict=True)
+            for (index, port), vip_port in zip(message["probes"], message["at"], strict=True)
         ]
         with suppress(OSError):  # Without an answer the other node learns nothing, which is right.
             outcomes = await client_probe.ask(probes, link.name, mac, _ANSWER_S * self._config.timing.slack)
-            outcomes = outcomes if "at" in message else [outcome.for_client for outcome in outcomes]
             self._send(link, mac, {"request": message["request"], "outcomes": outcomes})
 
     def _send(

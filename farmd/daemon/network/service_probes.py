@@ -242,7 +242,7 @@ class ServiceProbes(Controller):
         asked: dict[tuple[NodeId, Address], tuple[ProbePeer, dict[Rule, int]]] = {}
         for rule, port in zip(due, random.sample(PROBE_PORTS, MOST_PROBES), strict=False):
             self._probed_s[subjects[rule]] = now_s
-            if (client := self._client_of(rule.vip)) and (client[0].knows_ports or rule in rules):
+            if client := self._client_of(rule.vip):
                 asked.setdefault((client[0].node, client[1]), (client[0], {}))[1][rule] = port
         if not asked or not report.has_lease:
             return

@@ -364,7 +364,7 @@ class EngineSupervisor(EngineClient):
         """Tell the engine at `link` the shared VIPs, and the interfaces and MAC at which it announces them."""
         if self._config.filters:
             mac = self._config.shared_mac or b""
-            await calls.SetVips(self._config.shared_vips, self._config.interfaces, mac, reads_ttl=True).send(link.ask)
+            await calls.SetVips(self._config.shared_vips, self._config.interfaces, mac).send(link.ask)
 
     async def _renew(self, link: Line, version: str | None) -> bool:
         """Replace the engine at `link` by a successor if its `version` differs from farmd's. Return True if that

@@ -380,7 +380,6 @@ NODE_TABLE_APPLIED = NODE_TABLE_NOT_IN_FORCE.variant(
 UNDO_KEEPS_MEMBERS = warning(
     "undo-keeps-members", "The nodes keep their new addresses and names, even if nobody confirms this change", ""
 )
-"""Release 80bd2e1d's farmctl looks for this text."""
 UNDO_DROPS_RELOADS = warning(
     "undo-drops-reloads",
     "If nobody confirms this change, farmd also undoes earlier edits that were reloaded, not applied",

@@ -83,11 +83,9 @@ UNSERVED_AFTER_UNDO = refusal(
     "First run `farmctl cluster confirm`, or `farmctl rollback`{may_force:?, or use --force}",
     runbook="change-config",
 )
-"""Release 80bd2e1d's `drain-before-shutdown` looks for the words "farmd undoes it"."""
 LEAVE_CALLED_OFF = refusal(
     "leave-called-off", "leave of {me}", "somebody has run `farmctl undrain`", "If it should leave, run this again"
 )
-"""Release 80bd2e1d's `drain-before-shutdown` looks for this text."""
 WOULD_LOSE_QUORUM = refusal(
     "would-lose-quorum",
     "leave of {me}",

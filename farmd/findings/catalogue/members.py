@@ -223,7 +223,6 @@ TIEBREAKER_MOVING_ALONE = TIEBREAKER_MOVING.variant(
 )
 
 _SILENT_GATEWAY = "the gateway {gateway} does not answer on {interface}"
-"""Peers of release 80bd2e1d look for these words."""
 GATEWAY_UNREACHABLE = warning(
     "gateway-unreachable",
     _SILENT_GATEWAY + ": if the other node fails, {me} stops serving, too",

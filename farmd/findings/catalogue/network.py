@@ -57,7 +57,7 @@ FORWARDED_FRAMES_DROPPED = error(
     "forwarded-frames-dropped",
     "frames sent on by {peers} do not reach {me} on {interface}, so some clients get no answer: a switch or "
     "hypervisor drops them for their source MAC address",
-    "Upgrade all nodes: then they send only under their own addresses. Until then allow source "
+    "With fewer than eight service interfaces, nodes send only under their own addresses. Otherwise allow source "
     "MAC addresses that begin with {prefix} at every node's port. VMware: accept forged transmits. Hyper-V: enable MAC "
     "address spoofing. Elsewhere: see port security and MAC filters",
     runbook="some-clients-fail",

@@ -19,12 +19,6 @@ ROLL_LAPSED = refusal(
 NO_SUCH_ROLL_STAGE = refusal(
     "no-such-roll-stage", "stage {stage}", "there is no such stage", "Use one of {known:,}", raises=BadRequest
 )
-ROLL_PEER_TOO_OLD = refusal(
-    "roll-peer-too-old",
-    "{nodes}",
-    "the farmd there is too old for a {what}",
-    "Finish the upgrade first: see `farmctl node version --node all`",
-)
 ROLL_LAST_NODE = refusal(
     "roll-last-node",
     "node {node}",

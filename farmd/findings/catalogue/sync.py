@@ -215,12 +215,6 @@ DEPLOY_BEFORE_SYNC = refusal(
     "it has no version yet to which a failed deployment could go back",
     "Run `farmctl sync` once, with at least one file in it",
 )
-DEPLOY_IN_UPGRADE = refusal(
-    "deploy-in-upgrade",
-    "deploy",
-    "the farmd on {nodes} is too old to switch node by node",
-    "Finish the upgrade, or publish with `farmctl sync`",
-)
 DEPLOY_ABANDONED = refusal(
     "deploy-abandoned",
     "{path}",

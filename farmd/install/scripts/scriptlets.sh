@@ -22,6 +22,20 @@ reload_units() {
     if has_systemd; then systemctl --system daemon-reload >/dev/null || true; fi
 }
 
+# farmd works only beside the processes of the last release. What an older one has stored opens once those have ended.
+refuse_old_release() {
+    installed=$("$python" -I -B -c 'import farmd; print(farmd.__version__)' 2>/dev/null) || return 0
+    case $installed in
+    0.[0-6].*) way="0.7.0, then to 0.9.0," ;;
+    0.[78].*) way=0.9.0 ;;
+    *) return 0 ;;
+    esac
+    if systemctl is-active --quiet farm-engine.service 'farm-mirror@*.service' 2>/dev/null; then
+        echo "farmd: $installed runs here, which is too old for this version. Upgrade all nodes to $way first" >&2
+        exit 1
+    fi
+}
+
 # A package takes the place of what `farmctl node install` has copied.
 drop_wheel() {
     if grep -qsx wheel "$home/installed-from"; then rm -rf "$home/lib"; fi

@@ -22,7 +22,7 @@ The receiving process empties the file before its first change to the replica.
 SNAPSHOT = "snapshot"
 """The file with the record of the replica's snapshot. The snapshot itself is in `beside(directory, SNAPSHOT)`."""
 SNAPSHOT_SUM = "snapshot.sum"
-"""Only a snapshot of release f4aa1ade has this file: see `farmd.compat.snapshot`."""
+"""Only a snapshot of release f4aa1ade has this file: see `copied_snapshot`."""
 UNTRUSTED = "receiver/untrusted"
 """This flag says that the replica's disk has failed a read or a write.
 

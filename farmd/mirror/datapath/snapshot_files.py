@@ -17,8 +17,8 @@ from farmd.base.files.durable import sync_folder, write_all
 from farmd.base.files.handles import OpenFd, scoped
 from farmd.base.files.links import private_folder
 from farmd.base.files.slots import reserve
-from farmd.compat.snapshot import check_copies, restore_copy
 from farmd.config.mirror.reader import Directory, MirrorConfig
+from farmd.mirror.datapath.copied_snapshot import check_copies, restore_copy
 from farmd.mirror.datapath.guard_mounts import backing
 from farmd.mirror.datapath.replica_state import SNAPSHOT, SNAPSHOT_SUM, beside
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, encode_slot

@@ -62,7 +62,7 @@ class Op(IntEnum):
     A target that lacks the directory makes it. With `expected`, the target reports it as missing instead.
 
     With `soon`, the frame is only a hint for the target's undo log: a list of directories, each with the names in it
-    that may change, or with null for any. It has no kind of its own, which release f4aa1ade would refuse.
+    that may change, or with null for any.
     """
     SPECIAL = 4
     """A symlink, FIFO, socket or device."""

@@ -89,7 +89,7 @@ def verdict(own, others, symptom=Symptom.ERROR):
     def votes(counts, symptoms):
         return {"web": [Votes(*counts) if kind is symptom else Votes() for kind in symptoms]}
 
-    return judge_canary(votes(own, Symptom), [votes(others, list(Symptom)[:-1])])  # Release 8c51dd8b has one less.
+    return judge_canary(votes(own, Symptom), [votes(others, Symptom)])
 
 
 @pytest.mark.parametrize("symptom", [Symptom.ERROR, Symptom.LOGGED_ERROR])

@@ -10,11 +10,9 @@ import pytest
 from farmd.blocking.command import BlockBody, carry_out, checked
 from farmd.blocking.replica import BlockReplica
 from farmd.blocking.screening import SparedNetworks
-from farmd.compat.block_sources import send_block
 from farmd.config.farm.values import Delivery
 from farmd.config.module.values import ModuleConfig, ProxySettings
 from farmd.findings.catalogue import blocking as catalogue
-from farmd.findings.catalogue.api import NO_SUCH_FIELD
 from farmd.model.network.networks import network_text, pack_network
 from farmd.model.refusals import ConnectionLimits, SparedKind
 from tests.raising import raises_kind, raises_variant
@@ -200,15 +198,3 @@ def test_a_request_with_an_unclear_source_changes_nothing(node, fields):
     with raises_kind(catalogue.BLOCK_USAGE):
         node.ask(BOT, **fields)
     assert node.entries() == []
-
-
-def test_a_farmd_without_sources_gets_a_ban_but_no_allowance():
-    def older_farmd(body):
-        if unknown := body.keys() - {"networks", "for_seconds", "remove"}:
-            raise NO_SUCH_FIELD.error(name=min(unknown), known="")
-        return body
-
-    ban = {"networks": [BOT], "for_seconds": 30}
-    assert send_block(older_farmd, ban | {"jail": "web"}) == ban
-    with raises_kind(NO_SUCH_FIELD):
-        send_block(older_farmd, ban | {"allow": True})

@@ -101,9 +101,11 @@ def reads_a_sentence(node):
 
 def test_no_code_reads_a_sentence() -> None:
     """It finds searches and cuts in a field that holds a sentence. It cannot follow a sentence into a variable."""
-    readers = {file for file, nodes in NODES_BY_FILE.items() if any(map(reads_a_sentence, nodes))}
+    nodes = [node for of_file in NODES_BY_FILE.values() for node in of_file]
+    functions = [node for node in nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
+    readers = {function.name for function in functions if any(map(reads_a_sentence, ast.walk(function)))}
 
-    assert readers - {"farmd/compat/sentences.py", "farmd/compat/stories.py"} == set()
+    assert readers <= {"_is_confirmation", "remedy_of"}, "these read what was stored or sent without a code"
 
 
 @pytest.mark.parametrize(

@@ -10,8 +10,8 @@ first message of a node that has just started is not believed until it has shown
 kernel's neighbour table would know them too, but only on links that carry heartbeats, and after a NIC was replaced it
 believes in the old one for half a minute.
 
-The same message says whether the sender finds a forwarded frame's hop count in its TTL (`ebpf/forward.h`). Nodes of
-release 80bd2e1d do not, and refuse a message that has anything but addresses. So it is said by one address more.
+The same message says whether the sender finds a forwarded frame's hop count in its TTL (`ebpf/forward.h`). The message
+can hold nothing but eight addresses. So it is said by one address more, and a node with eight interfaces cannot say it.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _EVERY_S = 1.0
 _SEARCHING_EVERY_S = 0.2
 """While some node is unknown: a farm that has just formed should not wait."""
 READS_TTL = bytes.fromhex("06faffffffff")
-"""Follows the addresses of the interfaces, if there is room. An engine of release 80bd2e1d passes over it."""
+"""Follows the addresses of the interfaces, if there is room."""
 _MOST_MACS = 8
 
 MessageSender = Callable[[ClusterMessage, NodeId | None], None]
@@ -68,18 +68,13 @@ class Directed:
         self._ask = ask
         self._send = send
         self._known: dict[NodeId, tuple[bytes, ...]] = {}
-        self._reads_ttl = True
         self._timer: asyncio.TimerHandle | None = None
 
-    def configure(self, interfaces: Sequence[str], *, reads_ttl: bool = True) -> None:
-        """Adopt the interfaces of the current farm.toml, and send their MAC addresses to all peers.
-
-        `reads_ttl` says whether the daemon's filter finds a forwarded frame's hop count in its TTL. This engine
-        outlives a downgrade, which brings an older filter that does not.
-        """
-        if (list(interfaces), reads_ttl) != (list(self._interfaces), self._reads_ttl):
-            self._known.clear()  # The peers' addresses were written for the old interfaces, or the old filter.
-        self._interfaces, self._reads_ttl = interfaces, reads_ttl
+    def configure(self, interfaces: Sequence[str]) -> None:
+        """Adopt the interfaces of the current farm.toml, and send their MAC addresses to all peers."""
+        if list(interfaces) != list(self._interfaces):
+            self._known.clear()  # The peers' addresses were written for the old interfaces.
+        self._interfaces = interfaces
         self._send_macs(None)
 
     def forget_routes(self) -> None:
@@ -120,13 +115,13 @@ class Directed:
             return
         macs = [mac for mac in message.macs if mac != READS_TTL]
         for place, mac in enumerate(macs[: len(self._interfaces)]):
-            self._routes.write_mac(place, sender, mac, reads_ttl=self._reads_ttl and READS_TTL in message.macs)
+            self._routes.write_mac(place, sender, mac, reads_ttl=READS_TTL in message.macs)
         self._known[sender] = message.macs
         self._send_macs(sender)
 
     def _send_macs(self, to: NodeId | None) -> None:
         """Send the MAC addresses of this node's interfaces to the node `to`, or to all peers if it is None."""
         macs = [mac_of(name, self._ask) for name in self._interfaces]
-        if self._reads_ttl and len(macs) < _MOST_MACS:
+        if len(macs) < _MOST_MACS:
             macs.append(READS_TTL)
         self._send(Macs(tuple(macs)), to)

@@ -108,11 +108,11 @@ class Heartbeat:
     writing: bool = False
     """The sender waits for its disk to take a voter set. Only `status` reads this, to say whose disk is slow."""
     reads_repeats: bool = False
-    """The sender understands `Repeat` and routine datagrams. An engine of release 80bd2e1d does not."""
+    """Always set. Without it, an engine of release 7227c079 would send no `Repeat`."""
     sparing: bool = False
     """The sender serves without voting, so it needs other such nodes' heartbeats only now and then (`beating`)."""
     starved: bool = False
-    """The sender loses heartbeats, and asks for extra ones (`hurrying`). An engine of release 8c51dd8b sends none."""
+    """The sender loses heartbeats, and asks for extra ones (`hurrying`)."""
     reads_gifts: bool = False
     """The sender understands the request `GiveBucket`. An engine of release 7227c079 does not."""
 
@@ -231,7 +231,7 @@ class TrafficReports:
 class HalfOpen:
     """The sender has answered these clients' SYNs, and has given buckets away since.
 
-    For the engine's shell. An engine of release 8c51dd8b drops it as malformed.
+    For the engine's shell.
     """
 
     connections: tuple[ClientConnection, ...]

@@ -8,7 +8,6 @@ from pathlib import Path
 
 from farmd.base.clock import boot_id, boot_ns
 from farmd.channel.keys import Keys
-from farmd.compat.activity_log import drop_old_activity_log
 from farmd.config.mirror.reader import MirrorConfig, save_started_config
 from farmd.mirror.datapath import directories, directory_identity, guard_mounts
 from farmd.mirror.datapath.flag_file import FlagFile
@@ -16,6 +15,7 @@ from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.packing import refuse_half_removed
 from farmd.mirror.datapath.replica_state import MUST_COMPARE_ALL, UNTRUSTED, VERIFY_FINDING
 from farmd.mirror.node.local import disk
+from farmd.mirror.node.local.first_activity_log import drop_old_activity_log
 from farmd.mirror.protocol.state import MirrorSettings
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.mirror.generation import BLANK

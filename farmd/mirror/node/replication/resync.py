@@ -25,7 +25,6 @@ from farmd.base.errors import FarmError, PeerError
 from farmd.base.files.handles import through
 from farmd.base.phrases import counted
 from farmd.channel.keys import Keys, node_name
-from farmd.compat.sentences import cause_from_peer
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.findings.catalogue.agent import PEER_FAILED, RESYNC_INCOMPLETE, RESYNC_TIMED_OUT
 from farmd.findings.catalogue.resync import SOURCE_UNREADABLE, VERIFY_FOUND_TOO_MUCH, MustCompareAll
@@ -421,8 +420,8 @@ def disk_errors(findings: list[Difference]) -> list[bytes]:
 
 
 def _peer_error(cause: str) -> FarmError:
-    """Return the PEER_FAILED error for a `cause` that the peer has reported."""
-    return PEER_FAILED.error(cause=cause_from_peer(cause))
+    """Return the PEER_FAILED error for a `cause` that the peer has reported. Agents send it as one sentence."""
+    return PEER_FAILED.error(cause=cause.removeprefix("the peer: "))
 
 
 @asynccontextmanager

@@ -232,15 +232,6 @@ def test_a_node_reads_the_ttl_only_while_it_says_so(ask: socket.socket) -> None:
     assert routes.reading_ttl == {N1: False}, "it has gone back to an older release"
 
 
-def test_an_engine_above_an_older_filter_acts_as_an_older_one(ask: socket.socket) -> None:
-    routes, sent = Routes(), list[ClusterMessage]()
-    one = Directed(farms.config(), Filter(), routes, ("lo",), ask, lambda message, _: sent.append(message))
-    one.learn(N1, Macs((MAC1, directed.READS_TTL)))
-    one.configure(("lo",), reads_ttl=False)
-    one.learn(N1, Macs((MAC1, directed.READS_TTL)))
-    assert (sent[-1], routes.reading_ttl) == (Macs((bytes(6),)), {N1: False})
-
-
 def test_a_node_with_eight_interfaces_sends_what_older_releases_read(ask: socket.socket) -> None:
     sent: list[ClusterMessage] = []
     Directed(farms.config(), Filter(), Routes(), (), ask, lambda message, _: sent.append(message)).configure(["lo"] * 8)

@@ -6,7 +6,7 @@ import json
 import shutil
 from dataclasses import asdict
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
 
 import pytest
 
@@ -151,13 +151,6 @@ def test_a_new_standby_goes_on_with_the_backups_when_it_has_heard_the_primary(pa
 def test_no_backup_is_made_of_a_half_restored_replica(pair):
     (pair.folder / "standby" / "restoring").touch()
     assert pair.run(1) == []
-
-
-def test_a_record_without_a_hold_has_only_the_keys_of_release_43bfc5d9(pair):
-    pair.call = AsyncMock(return_value=Mock(data={}))
-    asyncio.run(pair.nodes["standby"].share())
-    keys = {"wanted_s", "tries", "command", "tried_s", "good_s", "took_s", "failures", "failure"}
-    assert pair.call.call_args.args[3].keys() == keys
 
 
 def test_a_failure_is_a_warning_until_the_backup_is_overdue(pair):

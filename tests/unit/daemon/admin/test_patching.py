@@ -10,9 +10,8 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from farmd.base.clock import boot_id, utc_text
+from farmd.base.clock import utc_text
 from farmd.client import read_answer
-from farmd.compat.patching import is_former_drain
 from farmd.daemon.admin.operations import Operations
 from farmd.daemon.admin.patching import Patching
 from farmd.daemon.api import server as api
@@ -135,55 +134,29 @@ def store_former_patch(folder, **fields):
 @pytest.mark.parametrize(
     ("fields", "codes"),
     [
-        ({}, ["patch-under-way"]),
+        ({}, ["patch-stopped"]),
         ({"failure": "it has failed"}, ["patch-stopped"]),
-        ({"old_boot": ""}, ["patch-stopped"]),
-        ({"old_boot": boot_id()}, ["patch-stopped"]),
-        ({"node": "b"}, ["patch-stopped"]),
         ({"is_done": True}, []),
         ({"order": 7}, []),
     ],
 )
-async def test_a_stored_patch_goes_on_by_itself_only_after_the_reboot_that_it_has_ordered(
-    patching, operations, launcher, tmp_path, fields, codes
-):
+async def test_a_stored_patch_that_has_not_ended_is_stopped(patching, operations, launcher, tmp_path, fields, codes):
     store_former_patch(tmp_path, **fields)
 
     await patching.poll()
     await operations.poll()
 
     assert [finding.kind.code for finding in (await operations.show()).findings] == codes
-    assert bool(launcher.units) == (codes == ["patch-under-way"])
+    assert not launcher.units
 
 
-async def test_a_stored_patch_is_adopted_when_its_process_has_ended_and_resumed_where_it_was(
-    patching, operations, launcher, ask, tmp_path
-):
+async def test_a_stored_patch_is_resumed_where_it_was(patching, operations, ask, tmp_path):
     store_former_patch(tmp_path, failure="it has failed")
-    launcher.units.add("farm-patch")
-    await patching.poll()
-    assert (operations.book.records, (await ask("GET", "/v1/patch"))["is_running"]) == ([], True)
 
-    launcher.units.clear()
     await patching.poll()
     await ask("POST", "/v1/operations/patch/resume", {})
     await patching.poll()
 
     (record,) = operations.book.records
     assert (record.is_running, record.by, record.order["command"]) == (True, "ann", "apt-get -y upgrade")
-    assert (record.state["finished"], record.state["is_changed"], [*record.state["former_drains"]]) == (
-        ["c"],
-        True,
-        ["a"],
-    )
-
-
-@pytest.mark.parametrize(
-    ("at", "reason", "is_the_patchs"), [("2", "patch", True), ("0", "new disk", True), ("3", None, False)]
-)
-def test_a_stored_patch_has_its_drain_unless_a_person_has_drained_the_node_since(at, reason, is_the_patchs):
-    events = [{"id": number + 1, "at": "0", "type": "view.started", "data": {}} for number in range(2500)]
-    events[2200] |= {"at": at, "type": "drain.requested", "data": {"member": "a", "reason": reason}}
-    client = Mock(events=lambda after=0, limit=0: Mock(data={"events": events[after : after + limit]}))
-
-    assert is_former_drain([client], "a", since="1") == is_the_patchs
+    assert (record.state["finished"], record.state["is_changed"]) == (["c"], True)

@@ -8,8 +8,6 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from farmd.base.errors import PeerError
-from farmd.compat import balance
 from farmd.config.farm import reader
 from farmd.config.module import sharing
 from farmd.config.module.reader import parse_module
@@ -20,12 +18,6 @@ from farmd.model.module_options import ReadyOptions
 from farmd.revisions.files import AUTHORITY
 from tests.unit.config.samples import FARM
 
-AWAY = PeerError("south", "it does not answer", "")
-
-
-def status(version):
-    return SimpleNamespace(data={"machine": [{"version": version}]})
-
 
 @pytest.fixture
 def planned(tmp_path, monkeypatch):
@@ -33,11 +25,10 @@ def planned(tmp_path, monkeypatch):
     monkeypatch.setattr(systemd, "show", AsyncMock(return_value=state))
     monkeypatch.setattr(systemd, "active_relatives", AsyncMock(return_value=[]))
     monkeypatch.setattr(sharing, "proposed_shared_paths", lambda *_: [])
-    monkeypatch.setattr(balance, "_RETRY_S", 0)
     (tmp_path / AUTHORITY).touch()
 
-    async def run(name, unit, answers, port="443/udp"):
-        nodes = SimpleNamespace(others=["south"], call=AsyncMock(side_effect=answers))
+    async def run(name, unit, port="443/udp"):
+        nodes = SimpleNamespace(others=["south"])
         config = reader.parse(FARM, tmp_path / "farm.toml")
         data = await plan.plan(name, ReadyOptions("192.0.2.100", unit, (port,)), config, nodes)
         return parse_module(data["text"], tmp_path / "module.toml"), data
@@ -47,42 +38,31 @@ def planned(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize(("name", "unit"), [("nginx", "nginx"), ("apache", "apache2"), ("apache", "httpd")])
 async def test_a_web_server_names_the_logs_of_its_distribution(planned, name, unit):
-    module, _ = await planned(name, f"{unit}.service", [AWAY, status("0.10.0")])
+    module, _ = await planned(name, f"{unit}.service")
 
     assert (module.balance, {str(log.parent) for log in module.access_logs}) == ("load", {f"/var/log/{unit}"})
 
 
 @pytest.mark.parametrize(("port", "logs"), [("443/udp", ["/var/log/haproxy.log"]), ("514/udp", [])])
 async def test_haproxy_names_its_log_if_it_serves_the_web(planned, port, logs):
-    module, _ = await planned("haproxy", "", [status("0.7.0")], port)
+    module, _ = await planned("haproxy", "", port)
 
     assert list(map(str, module.access_logs)) == logs
 
 
-@pytest.mark.parametrize(("version", "speaks"), [("0.8.0", "tls"), ("0.7.0", "")])
-async def test_a_tls_port_without_a_page_gets_a_handshake_if_all_members_know_that(planned, tmp_path, version, speaks):
+async def test_a_tls_port_without_a_page_gets_a_handshake(planned, tmp_path):
     (tmp_path / "pem").write_text("".join(make_server(*make_authority("web"), "web", "127.0.0.1")))
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(tmp_path / "pem")
     async with await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0, ssl=tls) as server:
         port = server.sockets[0].getsockname()[1]
-        module, data = await planned("farm", "mail", [status(version)] * 2, f"{port}/tcp")
+        module, _ = await planned("farm", "mail", f"{port}/tcp")
 
-    assert [check.speaks for check in module.checks if check.kind == "tcp"] == [speaks]
-    assert ("south is older" in data["notes"][-1]) == (not speaks)
+    assert [check.speaks for check in module.checks if check.kind == "tcp"] == ["tls"]
 
 
 @pytest.mark.parametrize(("name", "setting"), [("farm", "load"), ("light", "fixed")])
 async def test_only_a_module_on_all_nodes_follows_load(planned, name, setting):
-    module, _ = await planned(name, "shop", [status("0.7.0")])
+    module, _ = await planned(name, "shop")
 
     assert (module.balance, module.access_logs) == (setting, ())
-
-
-@pytest.mark.parametrize("answers", [[status("0.6.0")], AWAY])
-async def test_a_member_that_may_be_older_gets_no_new_key(planned, monkeypatch, answers):
-    monkeypatch.setattr(balance, "_WAIT_S", 0)
-    _, data = await planned("nginx", "", answers)
-
-    assert [key for key in ("balance", "access_log") if key in data["text"]] == []
-    assert "south" in data["notes"][-1]

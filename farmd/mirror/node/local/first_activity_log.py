@@ -5,7 +5,6 @@ import shutil
 from pathlib import Path
 
 from farmd.base.files.durable import sync_folder
-from farmd.config.mirror.reader import FIRST_SOCKET
 
 
 def drop_old_activity_log(folder: Path) -> None:
@@ -17,7 +16,7 @@ def drop_old_activity_log(folder: Path) -> None:
     agent's lock.
     """
     if (memos := folder / "records").is_dir():
-        for name in ("journal", "mending", FIRST_SOCKET):
+        for name in ("journal", "mending", "api.sock"):
             (folder / name).unlink(missing_ok=True)
         sync_folder(folder)
         shutil.rmtree(memos)

@@ -34,7 +34,7 @@ def migrate(ledger: VersionLedger, store: PathStore, path: str) -> None:
         finally:
             store.packs.discard()  # A disk without room for the pack must not stay full.
         ledger.update({path: {"history": record.history[-len(roots) :], "roots": tuple(roots)}})
-    for name in ("tree", "undo", "pending"):
+    for name in ("tree", "undo", "pending", "scratch"):
         trees.remove(store.folder, name)
 
 
