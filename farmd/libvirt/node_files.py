@@ -3,13 +3,11 @@
 
 from __future__ import annotations
 
-import json
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
 
-from farmd.base.files.durable import replace_file
-from farmd.base.net.codec import from_json, to_json
+from farmd.base.files.state_file import StateFile
 from farmd.config import libvirt_guests
 
 T = TypeVar("T")
@@ -64,12 +62,9 @@ def load_state(name: str) -> GuestState:
 def write_value(value: object, path: Path) -> None:
     """Replace the file `path` by one with the dataclass `value`, which only root can read."""
     path.parent.mkdir(parents=True, exist_ok=True)
-    replace_file(path, json.dumps(to_json(value)).encode())
+    StateFile.optional(type(value), path).save(value)
 
 
 def read_value(kind: type[T], path: Path) -> T | None:
     """Return the value of `kind` in the file `path`; None if that is missing or damaged."""
-    try:
-        return from_json(kind, json.loads(path.read_text()))
-    except (FileNotFoundError, ValueError, TypeError, KeyError):
-        return None
+    return StateFile.optional(kind, path).load()

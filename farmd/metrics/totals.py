@@ -13,9 +13,8 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
-from typing import Any
 
-from farmd.base.files.durable import replace_file
+from farmd.base.files.state_file import StateFile
 from farmd.model.answers import EventData
 from farmd.model.runtime.events import EventType, ModuleEventType
 
@@ -84,26 +83,27 @@ class Memory:
     """Totals in a file, or, without one, for as long as this process lives."""
 
     def __init__(self, path: Path | None) -> None:
-        self._path = path
+        self._file = StateFile(path, Totals(), _decode, _encode) if path else None
 
     def load(self) -> Totals:
         """Return the saved totals, or empty ones if the file is missing or unreadable. The event log is then counted
         anew.
         """
-        try:
-            return _decode(json.loads(self._path.read_bytes())) if self._path else Totals()
-        except (OSError, ValueError, KeyError, TypeError, AttributeError):
-            return Totals()
+        return self._file.read() if self._file else Totals()
 
     def save(self, totals: Totals) -> None:
         """Write `totals` to the file atomically, if there is one. Raises OSError; the file is then as it was."""
-        if self._path is not None:
-            data = {"version": _VERSION, "bounds_ms": BOUNDS_MS, **asdict(totals)}
-            replace_file(self._path, json.dumps(data).encode())
+        if self._file:
+            self._file.save(totals)
 
 
-def _decode(data: dict[str, Any]) -> Totals:
-    """Rebuild the totals from the saved JSON `data`. Raises ValueError for another version of the file."""
+def _encode(totals: Totals) -> str:
+    return json.dumps({"version": _VERSION, "bounds_ms": BOUNDS_MS, **asdict(totals)})
+
+
+def _decode(text: str) -> Totals:
+    """Raises ValueError for another version of the file."""
+    data = json.loads(text)
     if data["version"] != _VERSION:
         raise ValueError(f"version {data['version']}")
     totals = Totals(int(data["last_id"]), str(data["last_at"]), {k: int(n) for k, n in data["counts"].items()})

@@ -9,16 +9,14 @@ import secrets
 import shlex
 import time
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
 from farmd.base.clock import boot_id
 from farmd.base.errors import FarmError, writing
 from farmd.base.files.durable import replace_file
+from farmd.base.files.state_file import StateFile
 from farmd.base.files.writer import PatientWriter
-from farmd.base.lack import may_be_gone
-from farmd.base.net.codec import from_json
 from farmd.modules.machine import RUNNING, ModuleMachine
 
 MAKE_ROOM = "Make room on its disk, or set another state_dir in farm.toml"
@@ -168,9 +166,7 @@ def load(folder: Path) -> ModuleMemory:
 
     Raises OSError if farmd lacks descriptors or memory: a new `ModuleMemory` would overwrite what the file says.
     """
-    with may_be_gone(), suppress(ValueError, KeyError, TypeError):
-        return from_json(ModuleMemory, json.loads((folder / _FILE).read_text()), is_strict=True)
-    return ModuleMemory()
+    return StateFile.of_type(ModuleMemory, folder / _FILE, ModuleMemory(), is_strict=True).read()
 
 
 def forget(folder: Path, *, is_left: bool = False) -> None:

@@ -16,7 +16,6 @@ farmd runs no commands for farmctl on other nodes. So a module stops keepalived 
 
 from __future__ import annotations
 
-import json
 import tempfile
 import time
 from collections.abc import Mapping, Sequence
@@ -25,7 +24,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from farmd.base.errors import FarmError
-from farmd.base.net.codec import from_json, to_json
+from farmd.base.files.state_file import StateFile
 from farmd.base.phrases import listed, some_of
 from farmd.config.farm import reader
 from farmd.config.keepalived.folder import read_import
@@ -200,7 +199,7 @@ class _TakeOver:
         """Where keepalived runs."""
         self._survey = VipSurvey(self._cluster, self._everyone, modules, wanted.added, wanted.ignored)
         self._farm_survey = replace(self._survey, modules=self._farms)
-        self._notes = wanted.folder / _NOTES
+        self._notes = StateFile.optional(_Beginning, wanted.folder / _NOTES)
         self._beginning = _Beginning()
         self._masters: set[str] = set()
         self._has_stopped = self._has_module(_SWITCH)
@@ -218,8 +217,7 @@ class _TakeOver:
         Changes nothing on the servers. A resumed take-over loads its saved survey instead of asking the nodes.
         """
         if self._has_stopped:
-            with suppress(OSError, ValueError, TypeError, KeyError):
-                self._beginning = from_json(_Beginning, json.loads(self._notes.read_text()))
+            self._beginning = self._notes.read() or self._beginning
         elif self._farms:
             self._beginning = yield from self._find_directors()
         if self.has_directors:
@@ -334,12 +332,12 @@ class _TakeOver:
         """Survey which ports answer at the VIPs under keepalived, and save the result for the later comparison."""
         self._beginning = replace(self._beginning, answers=(yield from self._survey.take_baseline()))
         with suppress(OSError):  # Only a take-over that is killed needs the file.
-            self._notes.write_text(json.dumps(to_json(self._beginning)))
+            self._notes.save(self._beginning)
 
     def _delete_notes(self) -> None:
         """Delete the file with the take-over's saved survey."""
         with suppress(OSError):
-            self._notes.unlink()
+            self._notes.path.unlink()
 
     def _compare_answers(self) -> Steps[None]:
         """Raise FarmError if a port that answered at the VIPs under keepalived does not answer now."""

@@ -22,6 +22,7 @@ from pathlib import Path
 from farmd.base import programs
 from farmd.base.errors import reason_and_file
 from farmd.base.files.durable import replace_file
+from farmd.base.files.state_file import StateFile
 from farmd.base.lack import may_be_gone
 from farmd.base.net.codec import from_json, to_json
 from farmd.config.module.sharing import SCRIPTS
@@ -101,10 +102,8 @@ class SettingsRecord:
     """The files that this program has written, by proxied port. A file is recorded before it exists."""
 
     def __init__(self, path: Path) -> None:
-        self._path = path
-        self.by_port: dict[str, WrittenSettings] = {}
-        with suppress(FileNotFoundError, ValueError, TypeError):
-            self.by_port = from_json(dict[str, WrittenSettings], json.loads(path.read_text()))
+        self._file = StateFile.of_type(dict[str, WrittenSettings], path, {})
+        self.by_port = self._file.load()
 
     def assign(self, port: str, settings: WrittenSettings | None) -> None:
         """Record that `port` uses the file `settings` (None: no file), and save the record. Raises OSError.
@@ -121,9 +120,9 @@ class SettingsRecord:
                 os.unlink(former.path)
                 reload_unit(former.unit)
         if self.by_port:
-            replace_file(self._path, json.dumps(to_json(self.by_port, dict[str, WrittenSettings])).encode())
+            self._file.save(self.by_port)
         else:
-            self._path.unlink(missing_ok=True)
+            self._file.path.unlink(missing_ok=True)
 
 
 def set_up_all(wish: TrustWish, record: SettingsRecord) -> list[ServerReport]:

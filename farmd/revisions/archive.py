@@ -13,6 +13,7 @@ from typing import Any
 
 from farmd.base.clock import utc_text
 from farmd.base.files.durable import replace_file
+from farmd.base.files.state_file import StateFile
 from farmd.findings.catalogue.revisions import NO_SUCH_REVISION
 from farmd.revisions.files import AUTHORITY, ClusterFiles, changed_parts
 from farmd.revisions.revision import Revision
@@ -149,10 +150,7 @@ class RevisionArchive:
         return files
 
     def _files(self, name: str) -> ClusterFiles | None:
-        """Read the cluster files that are stored under `name`; None if that file is missing or damaged."""
-        with suppress(OSError, ValueError, LookupError, TypeError, AttributeError):
-            return ClusterFiles.decode(json.loads((self._folder / name).read_text()))
-        return None
+        return StateFile(self._folder / name, None, lambda text: ClusterFiles.decode(json.loads(text))).read()
 
     def set_used(self, files: ClusterFiles | None) -> None:
         """Record the `files` with which farmd has started (None: in no cluster), and forget `left`. Raises OSError."""

@@ -7,15 +7,13 @@ matters are the missing files counted.
 
 from __future__ import annotations
 
-import json
 import time
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from farmd.base.files.durable import replace_file
-from farmd.base.net.codec import from_json, to_json
+from farmd.base.files.state_file import StateFile
 from farmd.uploads.index import FolderIndex
 from farmd.uploads.records import MissingFiles
 
@@ -62,10 +60,8 @@ class RecentDeletions:
     """The deletions that this node has passed on within an hour, in `file`. With them, many small ones add up."""
 
     def __init__(self, file: Path) -> None:
-        self._file = file
-        self._minutes: list[_Minute] = []
-        with suppress(OSError, ValueError, TypeError, KeyError):
-            self._minutes = from_json(list[_Minute], json.loads(file.read_text()))
+        self._file = StateFile.of_type(list[_Minute], file, [])
+        self._minutes = self._file.read()
 
     def shrinkage(self, files: int) -> int:
         """Return by how many files they have made the folder smaller, which has `files` now."""
@@ -93,7 +89,7 @@ class RecentDeletions:
 
     def _store(self) -> None:
         with suppress(OSError):  # A full disk must not stop deletions.
-            replace_file(self._file, json.dumps(to_json(self._minutes, list[_Minute])).encode())
+            self._file.save(self._minutes)
 
 
 @dataclass(slots=True)

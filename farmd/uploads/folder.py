@@ -8,7 +8,6 @@ a folder that is not the very one of the last start begins anew, as that of a ne
 from __future__ import annotations
 
 import grp
-import json
 import os
 import pwd
 import shutil
@@ -24,7 +23,7 @@ from farmd.base.files.handles import scoped, through
 from farmd.base.files.links import open_folder, real_path
 from farmd.base.files.mount_table import MountTable
 from farmd.base.files.owners import change_owners
-from farmd.base.net.codec import from_json, to_json
+from farmd.base.files.state_file import StateFile
 from farmd.config.upload_folders import STACK_UPLOADS
 from farmd.uploads.names import IGNORE_FILE, KEPT_FOLDER, MARKER, find_database
 from farmd.uploads.records import AgentSettings, AgentState, FolderOwner, Halted
@@ -92,9 +91,7 @@ class OwnedFolder:
 
 def load_record(settings: AgentSettings) -> FolderRecord | None:
     """Return what the last agent with `settings` has recorded; None before the first start."""
-    with suppress(FileNotFoundError, ValueError, TypeError, KeyError):
-        return from_json(FolderRecord, json.loads(Path(settings.home, _RECORD_FILE).read_text()))
-    return None
+    return StateFile.optional(FolderRecord, Path(settings.home, _RECORD_FILE)).load()
 
 
 def prepare(settings: AgentSettings) -> OwnedFolder:
@@ -137,7 +134,7 @@ def prepare(settings: AgentSettings) -> OwnedFolder:
         kept_in=str(real_path(kept_in)),
     )
     if record != earlier:
-        replace_file(home / _RECORD_FILE, json.dumps(to_json(record)).encode())
+        StateFile.optional(FolderRecord, home / _RECORD_FILE).save(record)
     return OwnedFolder(settings, record)
 
 

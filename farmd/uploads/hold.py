@@ -6,14 +6,13 @@ During a hold, the folder is of Syncthing's type "receive only": it gets all cha
 
 from __future__ import annotations
 
-import json
 import time
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
 from farmd.base.files.durable import replace_file, sync_folder
-from farmd.base.net.codec import from_json, to_json
+from farmd.base.files.state_file import StateFile
 from farmd.uploads.deletions import MANY_FILES
 from farmd.uploads.index import FolderIndex
 from farmd.uploads.records import MissingFiles
@@ -29,26 +28,24 @@ class DeletionHold:
     """The hold of the folder whose index is in `home`. Its methods raise OSError."""
 
     def __init__(self, home: Path) -> None:
-        self._file = home / "held.json"
+        self._file = StateFile.optional(MissingFiles, home / "held.json")
         self._confirmation = home / "confirmed"
         self._next_count_s = self._confirmed_s = 0.0
-        self.missing: MissingFiles | None = None
+        self.missing = self._file.load()
         """None without a hold."""
-        with suppress(FileNotFoundError, ValueError, TypeError, KeyError):
-            self.missing = from_json(MissingFiles, json.loads(self._file.read_text()))
 
     def begin(self, missing: MissingFiles) -> None:
         """Hold back the deletion of the files `missing`. No earlier confirmation counts for it."""
         self.missing = missing
         self._confirmation.unlink(missing_ok=True)
-        replace_file(self._file, json.dumps(to_json(missing)).encode())
+        self._file.save(missing)
 
     def end(self) -> None:
         """End the hold, if there is one."""
         if self.missing:
-            self._file.unlink(missing_ok=True)
+            self._file.path.unlink(missing_ok=True)
             self._confirmation.unlink(missing_ok=True)
-            sync_folder(self._file.parent)
+            sync_folder(self._file.path.parent)
             self.missing = None
 
     def confirm(self, count: int) -> None:
@@ -86,7 +83,7 @@ class DeletionHold:
         if missing.count:
             files = max(missing.files, self.missing.files)  # A peer may be sending its records anew.
             self.missing = replace(self.missing, count=missing.count, files=files, places=missing.places)
-            replace_file(self._file, json.dumps(to_json(self.missing)).encode())
+            self._file.save(self.missing)
         # No file is missing either while the peers' records have yet to arrive.
         elif syncthing.get("db/status")["receiveOnlyChangedDeletes"] < MANY_FILES:
             self.confirm(0)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Self
 
 from farmd.base.errors import FarmError
 from farmd.base.files.durable import replace_file
+from farmd.base.files.state_file import StateFile
 from farmd.base.lack import may_be_gone
 from farmd.base.net.codec import from_json, to_json
 from farmd.cluster.engine.net.transport import is_taken
@@ -119,10 +120,12 @@ class ConfigStore:
 
         The weights are left out if they were set under another configuration than `newest`.
         """
-        with suppress(OSError, ValueError, LookupError, TypeError):
-            data = json.loads(self._overrides.read_text())
+
+        def decode(text: str) -> Overrides:
+            data = json.loads(text)
             return from_json(Overrides, data if data["file"] == f"{newest:016x}" else {"drained": data["drained"]})
-        return Overrides()
+
+        return StateFile(self._overrides, Overrides(), decode).read()
 
     def write_overrides(self, config_id: ConfigId, overrides: Overrides) -> None:
         """Durably store the administrator's drains and weights, as set under `config_id`. Raises OSError."""

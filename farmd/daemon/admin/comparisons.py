@@ -14,10 +14,10 @@ from pathlib import Path
 from typing import cast
 
 from farmd.base.errors import FarmError
+from farmd.base.files.state_file import StateFile
 from farmd.base.phrases import duration
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
-from farmd.daemon.runtime.state_file import StateFile
 from farmd.diagnosis import ClusterDiagnosis
 from farmd.diagnosis.links import UNDER_WAY
 from farmd.findings.catalogue.comparisons import REPLICAS_NOT_COMPARED

@@ -19,6 +19,7 @@ from starlette.requests import Request
 
 from farmd.base.clock import utc_text
 from farmd.base.errors import FarmError
+from farmd.base.files.state_file import StateFile
 from farmd.base.phrases import listed, state_word
 from farmd.base.privacy import with_private_query
 from farmd.base.tasks import Tasks
@@ -31,7 +32,6 @@ from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
-from farmd.daemon.runtime.state_file import StateFile
 from farmd.findings.catalogue.admin import (
     DRILL_FAILED,
     DRILL_FIREWALL,

@@ -12,11 +12,11 @@ from typing import Any
 
 from starlette.requests import Request
 
+from farmd.base.files.state_file import StateFile
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.routes import ApiRoute, Query
-from farmd.daemon.runtime.state_file import StateFile
 from farmd.model.cluster.buckets import BUCKETS
 from farmd.model.cluster.nodes import SILENT
 from farmd.model.cluster.view import NO_BALLOT, View

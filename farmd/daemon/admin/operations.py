@@ -19,6 +19,7 @@ from urllib.parse import unquote
 from starlette.requests import Request
 
 from farmd.base.errors import BadRequest, FarmError, PeerError, Refused, TimedOut, writing
+from farmd.base.files.state_file import StateFile
 from farmd.base.net.codec import from_json, to_json
 from farmd.base.terminal import printable
 from farmd.base.waiting import in_loose_thread
@@ -28,7 +29,6 @@ from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute, Query
-from farmd.daemon.runtime.state_file import StateFile
 from farmd.findings.catalogue import runner
 from farmd.findings.catalogue.api import ROLE_TOO_LOW
 from farmd.findings.catalogue.patching import PATCH_RUNS

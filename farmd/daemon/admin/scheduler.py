@@ -22,12 +22,12 @@ from starlette.requests import Request
 from farmd.access.accounts import Accounts
 from farmd.base.clock import seconds_until, utc_of_s
 from farmd.base.errors import FarmError
+from farmd.base.files.state_file import StateFile
 from farmd.base.net.codec import from_json
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.daemon.runtime.state_file import StateFile
 from farmd.findings.catalogue.admin import NOT_PLANNED, TOO_MANY_PLANNED
 from farmd.findings.catalogue.api import NOT_A_TIME
 from farmd.findings.catalogue.orders import NOT_FOR_LATER

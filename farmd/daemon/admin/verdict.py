@@ -19,6 +19,7 @@ from typing import Any
 
 from farmd.base.clock import utc_text
 from farmd.base.errors import FarmError
+from farmd.base.files.state_file import StateFile
 from farmd.base.net.codec import from_json, to_json
 from farmd.base.waiting import to_next
 from farmd.cluster.engine.settings.engine_config import TRAFFIC_WANTED, VOTE_WANTED
@@ -27,7 +28,6 @@ from farmd.daemon.admin.stories import Stories, diagnose_cluster
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute, NoBody
-from farmd.daemon.runtime.state_file import StateFile
 from farmd.diagnosis import ClusterDiagnosis, ServiceState, diagnose, nodes_to_ask
 from farmd.findings.catalogue.api import WRONG_TYPE
 from farmd.findings.catalogue.health import SERVICE_DOWN, SERVICE_STARTING

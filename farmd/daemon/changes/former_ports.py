@@ -7,12 +7,11 @@ second replica is gone. So a module's file stays in the state folder until a per
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from farmd.base.files.durable import replace_file
+from farmd.base.files.state_file import StateFile
 from farmd.config.farm.values import FarmConfig
 from farmd.findings.catalogue.traffic import TWO_DATABASES
 from farmd.findings.finding import Finding
@@ -25,12 +24,11 @@ def record_mirror_ports(config: FarmConfig) -> None:
     """Record the ports of each mirror module in the state folder. If the disk refuses, the next farmd tries again."""
     for module in (candidate for candidate in config.modules if candidate.pair):
         file = config.state_dir / _FOLDER / module.name
-        ports = [(str(rule.vip), rule.protocol, rule.ports.start, rule.ports.stop) for rule in module.rules]
-        data = json.dumps(ports).encode()
+        ports = [(str(rule.vip), rule.protocol.value, rule.ports.start, rule.ports.stop) for rule in module.rules]
         with suppress(OSError):
-            if not file.exists() or file.read_bytes() != data:
+            if _ports_file(file).read() != ports:
                 file.parent.mkdir(parents=True, exist_ok=True)
-                replace_file(file, data)
+                _ports_file(file).save(ports)
 
 
 def two_databases(config: FarmConfig) -> Iterator[Finding]:
@@ -52,16 +50,15 @@ def two_databases(config: FarmConfig) -> Iterator[Finding]:
                 yield TWO_DATABASES(rule=rule.place, former=file.name, file=file)
 
 
-def _rules_on_ports(rules: Sequence[Rule], file: Path) -> list[Rule]:
-    """Return those of `rules` that cover a port recorded in `file`; none if the file is damaged."""
-    with suppress(OSError, ValueError, TypeError):
-        recorded = json.loads(file.read_bytes())
-        return [
-            rule
-            for rule in rules
-            if any(
-                (vip, protocol) == (str(rule.vip), rule.protocol) and start < rule.ports.stop and rule.port < stop
-                for vip, protocol, start, stop in recorded
-            )
-        ]
-    return []
+def _rules_on_ports(rules: Sequence[Rule], file: Path) -> Iterator[Rule]:
+    recorded = _ports_file(file).read()
+    for rule in rules:
+        for vip, protocol, start, stop in recorded:
+            if (vip, protocol) == (str(rule.vip), rule.protocol) and start < rule.ports.stop and rule.port < stop:
+                yield rule
+                break
+
+
+def _ports_file(path: Path) -> StateFile[list[tuple[str, str, int, int]]]:
+    """Each entry has a VIP, a protocol, the first port, and the one after the last."""
+    return StateFile.of_type(list[tuple[str, str, int, int]], path, [], is_strict=True)

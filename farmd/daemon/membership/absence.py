@@ -7,11 +7,11 @@ from collections.abc import Awaitable, Callable
 
 from farmd.base.clock import boot_id
 from farmd.base.errors import FarmError
+from farmd.base.files.state_file import StateFile
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import ClusterConfig
 from farmd.daemon.policy.absence import Absences, absent_members
 from farmd.daemon.runtime.controller import Controller, StepResult
-from farmd.daemon.runtime.state_file import StateFile
 from farmd.model.runtime.events import EventType
 
 _COUNTING_S = 2.0

@@ -10,7 +10,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from farmd.base.clock import boot_id
-from farmd.daemon.runtime.state_file import StateFile
+from farmd.base.files.state_file import StateFile
 
 _ANY_BOOT = "any boot"
 

@@ -8,7 +8,6 @@ import hashlib
 import json
 import secrets
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from ipaddress import ip_address
 from typing import Any, NamedTuple
@@ -16,7 +15,7 @@ from typing import Any, NamedTuple
 from farmd import __version__
 from farmd.base.clock import boot_ns
 from farmd.base.errors import Refused, writing
-from farmd.base.files.durable import replace_file
+from farmd.base.files.state_file import StateFile
 from farmd.base.net.codec import to_json
 from farmd.config.farm import reader
 from farmd.config.farm.values import Delivery, FarmConfig, Member
@@ -77,7 +76,7 @@ class ClusterAdmission(Controller):
         self._path = coordinator.farm_toml
         self._own, self._port = str(config.me.addresses[0]), config.port
         self._delivery = config.delivery
-        self._invitations = config.run_dir / "invitations"
+        self._invitations = StateFile[Mapping[str, Invitation]](config.run_dir / "invitations", {}, _decode_invitations)
         self._one_at_a_time = asyncio.Lock()
 
     async def _invite(self, *, replaced: str = "", alone: bool = False) -> Prepared:
@@ -196,20 +195,13 @@ class ClusterAdmission(Controller):
 
     def _read_invitations(self) -> dict[str, Invitation]:
         """Return the unexpired invitations, by the hash of their secret. They survive a reload, but not a reboot."""
-        with suppress(OSError, ValueError, TypeError):
-            stored = {
-                secret_hash: Invitation(*fields)
-                for secret_hash, fields in json.loads(self._invitations.read_text()).items()
-            }
-            return {
-                secret_hash: invitation for secret_hash, invitation in stored.items() if invitation.until_ns > boot_ns()
-            }
-        return {}
+        stored = self._invitations.read()
+        return {secret_hash: entry for secret_hash, entry in stored.items() if entry.until_ns > boot_ns()}
 
     def _write_invitations(self, known: Mapping[str, Invitation]) -> None:
         """Replace the stored invitations with `known`, which is keyed by the hash of each secret."""
-        with writing(self._invitations, "See `df`"):
-            replace_file(self._invitations, json.dumps(known).encode())
+        with writing(self._invitations.path, "See `df`"):
+            self._invitations.save(known)
 
 
 def newcomer(config: FarmConfig, asked: NewMember, replaced: Member | None) -> NewMember:
@@ -238,3 +230,7 @@ def newcomer(config: FarmConfig, asked: NewMember, replaced: Member | None) -> N
 def _hash(secret: bytes) -> str:
     """Return the SHA-256 of a token's `secret` in hex, under which its invitation is stored."""
     return hashlib.sha256(secret).hexdigest()
+
+
+def _decode_invitations(text: str) -> dict[str, Invitation]:
+    return {secret_hash: Invitation(*fields) for secret_hash, fields in json.loads(text).items()}

@@ -9,10 +9,10 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import astuple
 from datetime import UTC, date, datetime, timedelta
 
+from farmd.base.files.state_file import StateFile
 from farmd.cluster.engine.longest_pauses import SeenPauses
 from farmd.config.farm.values import ClusterConfig
 from farmd.daemon.runtime.controller import Controller, StepResult
-from farmd.daemon.runtime.state_file import StateFile
 from farmd.model.answers import PauseData, TimingData
 
 _KEPT = timedelta(days=30)

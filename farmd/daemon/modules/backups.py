@@ -12,7 +12,6 @@ way, and then takes the primary's record.
 from __future__ import annotations
 
 import hashlib
-import json
 import time
 from collections.abc import Mapping
 from contextlib import suppress
@@ -21,6 +20,7 @@ from typing import Any, cast
 
 from farmd.base.clock import utc_of_s
 from farmd.base.errors import FarmError
+from farmd.base.files.state_file import StateFile
 from farmd.base.net.codec import from_json, to_json
 from farmd.base.phrases import duration
 from farmd.client import module_path
@@ -28,7 +28,6 @@ from farmd.config.mirror.reader import FILE as MIRROR_FILE
 from farmd.config.module.values import BackupSettings
 from farmd.daemon.mirrors.manager import RESTORING
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.daemon.runtime.state_file import StateFile
 from farmd.findings.catalogue.agent import STANDBY_TEST_INTERRUPTED
 from farmd.findings.catalogue.restoring import BACKUP_NEEDS_CONFIRMATION
 from farmd.findings.catalogue.trials import TRIAL_GAVE_WAY
@@ -79,7 +78,7 @@ class ModuleBackups:
         self._answers = 0
         self._standby_away_since_s: float | None = None
         """Since when this primary has had a backup that is due, and no ready standby."""
-        self._result = folder / BACKUP_RESULT
+        self._result = StateFile.optional(BackupOutcome, folder / BACKUP_RESULT)
         self._command = hashlib.sha256(settings.command.encode()).hexdigest()[:16]
         self._restoring = folder / RESTORING
         self._hold_mark = StateFile(hold_mark, False)
@@ -113,7 +112,7 @@ class ModuleBackups:
     @property
     def has_result(self) -> bool:
         """Whether the backup command of the running standby drill has ended and left its result."""
-        return self._result.exists()
+        return self._result.path.exists()
 
     def ask(self) -> None:
         """Make a backup due at once. Raises as `refuse_if_held` does."""
@@ -196,13 +195,11 @@ class ModuleBackups:
         """
         error = error or STANDBY_TEST_INTERRUPTED.error()
         is_answer, self._is_answering = self._is_answering, False
-        try:
-            outcome = from_json(BackupOutcome, json.loads(self._result.read_text()))
-        except (OSError, ValueError, LookupError, TypeError):
+        if (outcome := self._result.read()) is None:
             if TRIAL_GAVE_WAY.matches(error):
                 return 0.0
             outcome = BackupOutcome(time.time(), 0.0, f"{error.subject}: {error.cause}. {error.next_step}".rstrip("."))
-        self._result.unlink(missing_ok=True)
+        self._result.path.unlink(missing_ok=True)
         ended_s = outcome.state_s + outcome.seconds
         if not outcome.failure:
             self._answers += is_answer

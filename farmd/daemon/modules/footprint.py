@@ -20,6 +20,7 @@ from pathlib import Path, PurePath
 from typing import NotRequired, TypedDict, cast
 
 from farmd.base.errors import FarmError
+from farmd.base.files.state_file import StateFile
 from farmd.base.phrases import some_of
 from farmd.base.programs import cut_off
 from farmd.client import module_path
@@ -31,7 +32,6 @@ from farmd.daemon.modules.libvirt_guests import guest_findings
 from farmd.daemon.modules.stacks import unkept_findings, unkept_watch
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.daemon.runtime.state_file import StateFile
 from farmd.findings.catalogue.footprint import (
     CONTAINER_DATA_NOT_MIRRORED,
     CONTAINER_WRITES_NOT_MIRRORED,

@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Any
 
 from farmd.base.clock import boot_ns
+from farmd.base.files.state_file import StateFile
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, StepResult
-from farmd.daemon.runtime.state_file import StateFile
 from farmd.model.gaps import GapCause
 from farmd.model.runtime.events import ModuleEventType
 from farmd.modules.gaps import Gap, GapBook, ModuleSeen

@@ -9,9 +9,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.errors import FarmError, reason
+from farmd.base.files.state_file import StateFile
 from farmd.config.module.values import HookState, ModuleHook
 from farmd.daemon.runtime.controller import Controller, StepResult
-from farmd.daemon.runtime.state_file import StateFile
 from farmd.modules.outside import EmitWithCause
 from farmd.modules.supervisor import ModuleSupervisor
 

@@ -15,6 +15,7 @@ from dataclasses import replace
 from typing import Any
 
 from farmd.base.errors import BadRequest, FarmError, reason, reason_and_file, writing
+from farmd.base.files.state_file import StateFile
 from farmd.base.service_manager import feed_watchdog
 from farmd.config import stacks
 from farmd.config.farm.values import FarmConfig
@@ -31,7 +32,6 @@ from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.merged_list import COMPARE_S, ListBody, ListFormat, MergedList
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
-from farmd.daemon.runtime.state_file import StateFile
 from farmd.findings.catalogue.leaving import REMOVAL_OUTSTANDING
 from farmd.findings.finding import Finding
 from farmd.host import systemd

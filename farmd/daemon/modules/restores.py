@@ -6,12 +6,12 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from farmd.base.errors import writing
 from farmd.base.files.durable import replace_file
+from farmd.base.files.state_file import StateFile
 from farmd.base.phrases import last_line_of
 from farmd.base.places import NEW_NODE
 from farmd.daemon.runtime.controller import Controller
@@ -99,6 +99,4 @@ def _prepare(folder: Path, task: RestoreTask, job: dict[str, Any] | None) -> Non
 
 def _read_result(folder: Path, task: RestoreTask) -> dict[str, Any]:
     """Return the result of `task` in the restore's `folder`; empty if it has left none."""
-    with suppress(OSError, ValueError):
-        return dict(json.loads(restore_tasks.result_file(folder, task).read_text()))
-    return {}
+    return StateFile.of_type(dict[str, Any], restore_tasks.result_file(folder, task), {}).read()

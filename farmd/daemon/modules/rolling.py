@@ -13,6 +13,7 @@ from farmd.balancing.canary import judge_canary, without_statuses
 from farmd.balancing.tallies import Votes
 from farmd.base.clock import boot_id, boot_ns
 from farmd.base.errors import FarmError
+from farmd.base.files.state_file import StateFile
 from farmd.client import roll_path
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.modules.manager import ModuleManager
@@ -30,7 +31,6 @@ from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute, NoBody
-from farmd.daemon.runtime.state_file import StateFile
 from farmd.daemon.runtime.weights import OwnWeights, WeightLimit
 from farmd.findings.catalogue import rolling
 from farmd.findings.catalogue.api import OUT_OF_RANGE

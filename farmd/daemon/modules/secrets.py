@@ -24,6 +24,7 @@ from farmd.access.application_secrets import FILE, changed_entries, check_change
 from farmd.apps import layout
 from farmd.base.errors import BadRequest, FarmError, reason, writing
 from farmd.base.files.durable import replace_file
+from farmd.base.files.state_file import StateFile
 from farmd.config.app.value_types import is_app_name
 from farmd.config.env_file import render_for_systemd
 from farmd.config.farm.values import FarmConfig
@@ -34,7 +35,6 @@ from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.merged_list import COMPARE_S, ListBody, ListFormat, MergedList
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute, NoBody
-from farmd.daemon.runtime.state_file import StateFile
 from farmd.findings.catalogue import secrets as catalogue
 from farmd.findings.catalogue.accounts import NOT_AN_APPLICATION
 from farmd.findings.catalogue.api import NO_SUCH_PATH

@@ -12,6 +12,7 @@ from typing import TypedDict
 from urllib.parse import quote
 
 from farmd.base.errors import FarmError, reason_and_file
+from farmd.base.files.state_file import StateFile
 from farmd.base.net.codec import to_json
 from farmd.base.phrases import in_bytes, listed, some_of
 from farmd.base.terminal import printable
@@ -25,7 +26,6 @@ from farmd.daemon.modules.footprint import InstallationData, installation, insta
 from farmd.daemon.modules.plan import refuse_closed_ports
 from farmd.daemon.network.firewall import firewall_problem
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.daemon.runtime.state_file import StateFile
 from farmd.findings.catalogue.api import NO_SUCH_PATH
 from farmd.findings.catalogue.footprint import STANDBY_SETTINGS_DIFFER
 from farmd.host import containers, datafolders, dpkg, spare_folders, systemd

@@ -23,6 +23,7 @@ from farmd.base.clock import seconds_until, utc_of_s
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.durable import replace_file
 from farmd.base.files.handles import scoped
+from farmd.base.files.state_file import StateFile
 from farmd.base.net.codec import from_json, to_json
 from farmd.base.net.rpc_format import answer_or_error, request_line
 from farmd.client import module_path
@@ -33,7 +34,6 @@ from farmd.daemon.modules.drill_fingerprints import StampReader, has_release, ru
 from farmd.daemon.modules.trial_job import bare_job, job_of
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.daemon.runtime.state_file import StateFile
 from farmd.findings.catalogue.agent import STANDBY_TEST_ABORTED, STANDBY_TEST_INTERRUPTED
 from farmd.findings.catalogue.module_commands import NOT_A_STANDBY, STANDBY_TEST_RUNNING
 from farmd.findings.catalogue.restoring import BACKUP_NEEDS_REPLICA, NO_BACKUP_COMMAND

@@ -20,6 +20,7 @@ from farmd.apps import layout
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.durable import replace_file
+from farmd.base.files.state_file import StateFile
 from farmd.base.net.codec import from_json
 from farmd.config.farm.values import FarmConfig
 from farmd.config.upload_folders import STACK_UPLOADS, UploadFolder, application_uploads
@@ -63,7 +64,7 @@ class AgentKeeper:
         self._heard_s = boot_ns() / 1e9
         self._started_s = -_START_AGAIN_S
         self._failure = ""
-        self._stored = _load_settings(self._file)
+        self._stored = StateFile.optional(AgentSettings, self._file).read()
         is_applications = folder.path.is_relative_to(application_uploads(folder.module))
         user = layout.user(folder.module) if is_applications else ""
         learned_owner = self._stored.make_as if self._stored else None
@@ -131,7 +132,7 @@ class AgentKeeper:
 
     def _store_settings(self) -> None:
         """Write the agent's settings file, unless it has these settings. Raises OSError."""
-        if _load_settings(self._file) != self._settings:
+        if StateFile.optional(AgentSettings, self._file).read() != self._settings:
             self._file.parent.mkdir(0o700, exist_ok=True)
             replace_file(self._file, self._settings.text().encode())
 
@@ -182,10 +183,3 @@ class FormerUploadFolders(Controller):
 def _argv(command: str, *files: Path) -> list[str]:
     """Return the command line of the program `farmd.uploads`."""
     return [sys.executable, "-I", "-m", "farmd.uploads", command, *map(str, files)]
-
-
-def _load_settings(file: Path) -> AgentSettings | None:
-    """Return the settings in `file`; None if it is missing or damaged."""
-    with suppress(OSError, ValueError, TypeError, KeyError):
-        return from_json(AgentSettings, json.loads(file.read_text()))
-    return None

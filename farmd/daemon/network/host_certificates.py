@@ -11,6 +11,7 @@ from pathlib import Path
 from time import time
 
 from farmd.base.errors import FarmError
+from farmd.base.files.state_file import StateFile
 from farmd.base.phrases import some_of
 from farmd.base.privacy import private
 from farmd.config.farm.values import FarmConfig
@@ -19,7 +20,6 @@ from farmd.config.module.values import CertificateSource
 from farmd.daemon.network.proxies import NodeProxies
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
-from farmd.daemon.runtime.state_file import StateFile
 from farmd.findings.catalogue.proxy import (
     ACME_ACCOUNT_MISSING,
     HOST_CERTIFICATE_LIMITED,

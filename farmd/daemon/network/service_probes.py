@@ -16,6 +16,7 @@ from contextlib import suppress
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError, KernelError
+from farmd.base.files.state_file import StateFile
 from farmd.cluster.engine.calls import SetUnanswered
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
@@ -29,7 +30,6 @@ from farmd.daemon.policy.probe_verdict import NETWORKS, ROUTERS, ProbeVerdicts, 
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
-from farmd.daemon.runtime.state_file import StateFile
 from farmd.filter.sessions import PROBE_PORTS, admitting
 from farmd.findings.catalogue.probes import (
     FLOATING_SERVICE_ENDED,

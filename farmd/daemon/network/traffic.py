@@ -15,6 +15,7 @@ from farmd.balancing.outliers import PROOF
 from farmd.balancing.tallies import Symptom, Votes, Window
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
+from farmd.base.files.state_file import StateFile
 from farmd.base.shared import SharedAnswer
 from farmd.base.waiting import to_next
 from farmd.config.farm.values import FarmConfig
@@ -24,7 +25,6 @@ from farmd.daemon.network.client_sockets import ClientSockets
 from farmd.daemon.network.proxies import NodeProxies
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, StepResult
 from farmd.daemon.runtime.routes import ApiRoute, Query
-from farmd.daemon.runtime.state_file import StateFile
 from farmd.filter.meter import TrafficMeter
 from farmd.findings.catalogue.access_logs import ACCESS_LOG_SILENT
 from farmd.model.answers import BusiestClients, TrafficHistoryData

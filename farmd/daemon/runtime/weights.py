@@ -7,13 +7,13 @@ import asyncio
 import json
 from typing import NamedTuple
 
+from farmd.base.files.state_file import StateFile
 from farmd.cluster.protocol.values.requests import SetWeight
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.policy.health import shared_groups
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, ControllerStatus, StepResult
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
-from farmd.daemon.runtime.state_file import StateFile
 from farmd.model.answers import WeightLimitData
 from farmd.model.network.rules import Group
 from farmd.model.runtime.events import EventType

@@ -15,8 +15,7 @@ from pathlib import Path
 
 from farmd.base.errors import reason
 from farmd.base.files.durable import replace_file
-from farmd.base.lack import is_lack
-from farmd.base.net.codec import from_json
+from farmd.base.files.state_file import StateFile
 from farmd.findings.catalogue.system import FILE_UNREADABLE, FILE_UNWRITABLE, RUN_FILE_UNWRITABLE
 
 FILE = "net.json"
@@ -42,11 +41,9 @@ def load(folder: Path) -> HostChanges:
     Raises KernelError if farmd lacks descriptors or memory.
     """
     try:
-        return from_json(HostChanges, json.loads((folder / FILE).read_text()), is_strict=True)
-    except (OSError, ValueError, TypeError) as error:
-        if is_lack(error):  # An empty record would be saved over the true one.
-            raise FILE_UNREADABLE.error(path=folder / FILE, cause=reason(error)) from error
-        return HostChanges()
+        return StateFile.of_type(HostChanges, folder / FILE, HostChanges(), is_strict=True).read()
+    except OSError as error:
+        raise FILE_UNREADABLE.error(path=folder / FILE, cause=reason(error)) from error
 
 
 def save(record: HostChanges, folder: Path) -> None:

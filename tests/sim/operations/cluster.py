@@ -11,12 +11,12 @@ import shutil
 from dataclasses import replace
 from functools import partial
 
+from farmd.base.files.state_file import StateFile
 from farmd.client import Client
 from farmd.daemon import farm_backend
 from farmd.daemon.admin import operations
 from farmd.daemon.modules.rolling import RollLease
 from farmd.daemon.runtime import change_route
-from farmd.daemon.runtime.state_file import StateFile
 from farmd.model.runtime.events import EventType
 from farmd.operations import __main__ as operation_process
 from farmd.operations import change, record, upgrade

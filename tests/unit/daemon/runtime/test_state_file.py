@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from farmd.daemon.runtime.state_file import StateFile
+from farmd.base.files.state_file import StateFile
 
 
 async def test_the_last_of_simultaneous_writes_is_read_back(tmp_path):
