@@ -72,6 +72,7 @@ from farmd.model.explanation import Explanation
 from farmd.model.network.networks import host_network
 from farmd.model.network.question import Question
 from farmd.model.refusals import LimitData
+from farmd.modules.kinds import workload_of
 from farmd.traffic.ledger import TrafficLedger
 
 _LEAST_BYTES = 16 << 20
@@ -223,7 +224,8 @@ class DaemonBackend(ServerBackend):
             "drain.requested", f"drain of {member} requested{why}", {"member": member, "reason": reason}
         )
         text = f"{member} takes no new clients"
-        restarted = set(self._config.single) - {module.name for module in self._config.modules if module.libvirt}
+        seamless = {module.name for module in self._config.modules if workload_of(module).moves_with_memory}
+        restarted = set(self._config.single) - seamless
         for group in self._config.groups:
             if group.name in restarted and report.view and report.view.weights[group.index][target.id]:
                 text += f". If another node can take module {group.name} over, the move ends the module's connections"

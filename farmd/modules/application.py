@@ -13,16 +13,16 @@ from pathlib import Path
 from farmd.base.errors import FarmError, TimedOut, reason
 from farmd.base.lack import is_lack
 from farmd.base.phrases import counted, said_of
-from farmd.config import libvirt_guests, stacks
+from farmd.config import libvirt_guests
 from farmd.config.module import store
 from farmd.config.module.folder import load_any
 from farmd.config.module.values import ModuleConfig, ModuleMode
 from farmd.findings.catalogue.files import WORKS_OUTSIDE_MIRROR
 from farmd.host import cgroups, datafolders, processes, shell, systemd
 from farmd.host.unit_groups import UnitGroups
-from farmd.libvirt.node_files import load_state
 from farmd.modules import catalogue
 from farmd.modules.decisions import worker_checks
+from farmd.modules.kinds import workload_of
 from farmd.modules.machine import RUNNING, ScriptCall, Transition, WaitReason
 from farmd.modules.ocf.application import ApplicationAgents
 from farmd.modules.scripts import ScriptRunner
@@ -64,6 +64,7 @@ class ApplicationRunner:
         self._config = config
         self._scripts = scripts
         self._emit = emit
+        self._workload = workload_of(config)
         self._databases = {unit for unit in config.services if catalogue.is_database(unit)}
         self._workers = {check.target for check in worker_checks(config)}
         self._groups = UnitGroups()
@@ -88,7 +89,7 @@ class ApplicationRunner:
     @property
     def guest_progress(self) -> WaitReason | None:
         """How far the start or the stop of the module's guest is; None if there is none."""
-        progress = load_state(self._config.name).progress if self._config.libvirt else ""
+        progress = self._workload.progress()
         return WaitReason(progress) if progress else None
 
     async def run_transition(self, row: Transition, only: Sequence[str], *, ill: bool, saves: bool = False) -> str:
@@ -121,8 +122,8 @@ class ApplicationRunner:
         Errors are ignored.
         """
         with suppress(FarmError):
-            if self._config.compose:
-                cgroups.end_all_in(cgroups.mount() / stacks.control_group(self._config.name))
+            for group in self._workload.control_groups():
+                cgroups.end_all_in(group)
             await self._scripts.group.kill()
         await asyncio.gather(*(systemd.kill(unit) for unit in self._config.own_units), return_exceptions=True)
 
@@ -252,8 +253,8 @@ class ApplicationRunner:
         if self._config.mode is not ModuleMode.MIRROR:
             await systemd.stop(unit, min(guard_s, _ILL_S) if ill else await self._planned_stop_s(unit))
             return
-        if self._config.libvirt and libvirt_guests.move_mark(self._config.name).exists():
-            await systemd.stop(unit, None)  # A save takes as long as the memory needs. The unit gives up if it stalls.
+        if self._workload.is_saving():
+            await systemd.stop(unit, None)
             return
         # A sound service may idle while it stops: it waits for a guest, or for a container outside of its unit.
         # A database does the work itself, and recovers from its log if it is killed.

@@ -20,16 +20,12 @@ from farmd.config.module.values import CheckKind, CheckPhase, ModuleAction, Modu
 from farmd.host.cgroups import ControlGroup
 from farmd.model.runtime.resources import ResourceState
 from farmd.modules.decisions import ANSWERS, worker_checks
+from farmd.modules.kinds import workload_of
 from farmd.modules.machine import ModuleMachine, ModuleState
 from farmd.modules.ocf.calls import OcfCalls
 from farmd.modules.outside import DaemonCalls
 from farmd.modules.scripts import ScriptRunner
 from farmd.modules.untried import UntriedChecks
-
-_FIRST_GOOD_S = 60.0
-"""How long an application that was just started may take until it answers."""
-_FIRST_GOOD_SLOW_S = 900.0
-"""Many images fill their volume before they listen, and a guest may check its disks. Their units end at a crash."""
 
 
 class ModuleChecks:
@@ -284,7 +280,7 @@ class ModuleChecks:
         """
         environment = self._scripts.environment
         group = ControlGroup(f"{self._group}/{check.resource.replace('/', '_')}")
-        first_good_s = _FIRST_GOOD_SLOW_S if self._config.compose or self._config.libvirt else _FIRST_GOOD_S
+        first_good_s = workload_of(self._config).first_answer_s
         first_s = first_good_s * patience if check.kind in ANSWERS and not self._is_condition(check) else 0.0
         was_held = self._was_held if self._config.pair and check.kind in (*ANSWERS, CheckKind.OCF) else None
         if check.goes_on:

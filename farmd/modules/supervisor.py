@@ -33,6 +33,7 @@ from farmd.modules import memory
 from farmd.modules.application import ApplicationRunner
 from farmd.modules.checking import ModuleChecks
 from farmd.modules.decisions import Due, decide, failover_rules, is_about_answers, services_to_restart
+from farmd.modules.kinds import workload_of
 from farmd.modules.loops import LoopCounter
 from farmd.modules.machine import (
     RUNNING,
@@ -78,6 +79,7 @@ class ModuleSupervisor:
         `outside` has the daemon's callbacks. `place` creates the object that decides on which nodes the module runs.
         """
         self.config = config
+        self.workload = workload_of(config)
         self.serving: bool | None = None
         """Whether this node has the module's clients; None until it is known."""
         self.awaits_turn = False
@@ -699,7 +701,7 @@ class ModuleSupervisor:
     def _is_moving_guest(self) -> bool:
         """Whether the running transition stops a sound guest for the other node, so that its memory should go along."""
         machine = self.machine
-        if not self.config.libvirt or machine.busy is None or machine.busy.source not in RUNNING:
+        if not self.workload.moves_with_memory or machine.busy is None or machine.busy.source not in RUNNING:
             return False
         is_left = not machine.allowed or (not machine.wanted and machine.others_can)
         return is_left and not (self._cause or self._was_killed or machine.failure)

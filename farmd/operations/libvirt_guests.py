@@ -6,11 +6,12 @@ from __future__ import annotations
 import os
 import re
 import shlex
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from farmd.apps.translation import module_values
 from farmd.base.errors import FarmError, reason_and_file
@@ -43,6 +44,7 @@ from farmd.operations.module_change import module_done, refuse_other_edits, requ
 from farmd.operations.module_condition import condition, start_failure
 from farmd.operations.operator import Operator
 from farmd.operations.progress import Progress, Steps, slow_call, uninterrupted, wait, warnings_of
+from farmd.operations.way_back import GiveBack, WayBack
 
 _START_S = 600.0
 _UNMOUNT_S = 60.0
@@ -161,14 +163,14 @@ def _await_start(cluster: Clients, name: str) -> Steps[None]:
     require_started(cluster.client().module(name).data)
 
 
-def check_guest(cluster: Clients, name: str) -> None:
+def _check_return(cluster: Clients, name: str, text: str, replica: Mapping[str, Any]) -> None:
     """Raise Refused unless this node has the guest of the module `name`, and can give it back."""
     data, record = cluster.client().module(name).data, load_record(name)
     if data["state"] == "SECOND" or (record is not None and record.is_copy):
         raise findings.GUEST_ELSEWHERE.error(module=name, peer=data["peer"])
 
 
-def prepare_guest_return(cluster: Clients, name: str, text: str, until_removed: ExitStack) -> Callable[[], Steps[str]]:
+def _prepare_return(cluster: Clients, name: str, text: str, is_wanted: bool, until_removed: ExitStack) -> GiveBack:
     """Have the next stop of the module `name` save its guest, and return what runs the guest on."""
     values, answer = module_values(text), cluster.client().module(name)
     domain, folder = Domain(values["libvirt"]["domain"]), Path(values["directories"][0])
@@ -300,3 +302,6 @@ def _failing_as(domain: Domain, doing: str, step: str) -> Iterator[None]:
     except OSError as error:
         cause = printable(reason_and_file(error))
         raise findings.GUEST_FAILED.error(domain=printable(domain.name), doing=doing, cause=cause, step=step) from error
+
+
+WAY_BACK = WayBack("the guest back to libvirt", _check_return, _prepare_return)

@@ -30,14 +30,12 @@ from farmd.operations.module_change import module_done, put_in_force
 from farmd.operations.progress import Progress, Steps, is_restarting, retry, wait
 from farmd.operations.removal_plan import PlannedRemoval, RemovalSurvey
 from farmd.operations.runner import OperationKind, Run
+from farmd.operations.way_back import GiveBack
 
 KIND_NAME = "remove-module"
 _STOP_S = 60.0
 _BACK_S = 120.0
 _RESTART_S, _AGAIN_S = 30.0, 0.3
-
-GiveBack = Callable[[], Steps[str]]
-"""Gives a removed stack or guest back, and returns what the person must know."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,16 +153,10 @@ KIND = OperationKind(
 def _prepare_return(
     cluster: Clients, removal: PlannedRemoval, state: StoppedModules, until_removed: ExitStack
 ) -> GiveBack | None:
-    if removal.is_stack:
-        from farmd.operations.compose.remove import prepare_stack_return
-
-        is_wanted = removal.name in state.stopped or any(data["wanted"] for data in removal.states.values())
-        return prepare_stack_return(removal.name, removal.text, is_wanted=is_wanted)
-    if removal.is_guest:
-        from farmd.operations.libvirt_guests import prepare_guest_return
-
-        return prepare_guest_return(cluster, removal.name, removal.text, until_removed)
-    return None
+    if (way_back := removal.way_back) is None:
+        return None
+    is_wanted = removal.name in state.stopped or any(data["wanted"] for data in removal.states.values())
+    return way_back.prepare(cluster, removal.name, removal.text, is_wanted, until_removed)
 
 
 def _stop(

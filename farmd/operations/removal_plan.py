@@ -28,6 +28,7 @@ from farmd.operations.change import patient_client
 from farmd.operations.clients import Clients
 from farmd.operations.module_change import is_managed, refuse_other_edits
 from farmd.operations.progress import is_restarting, retry
+from farmd.operations.way_back import WayBack, way_back_of
 from farmd.revisions.change_lock import has_majority
 
 _RESTART_S, _AGAIN_S = 5.0, 0.3
@@ -57,14 +58,9 @@ class PlannedRemoval:
         return bool(application_of(self.text))
 
     @property
-    def is_stack(self) -> bool:
-        """Whether it was made from a Compose file."""
-        return "compose" in module_values(self.text)
-
-    @property
-    def is_guest(self) -> bool:
-        """Whether it protects a guest of libvirt."""
-        return "libvirt" in module_values(self.text)
+    def way_back(self) -> WayBack | None:
+        """How this node gives it back; None if each node's farmd does that."""
+        return way_back_of(self.text)
 
     @property
     def best_informed(self) -> str:
@@ -126,9 +122,8 @@ class RemovalSurvey:
     def afterwards(self, removal: PlannedRemoval) -> Iterator[PlanStep]:
         """Yield what runs where after `removal`, and where its data are."""
         name = removal.name
-        if removal.is_stack or removal.is_guest:
-            what = "its data back to a plain Compose" if removal.is_stack else "the guest back to libvirt"
-            yield PlanStep("give-back", f"{self.me} gives {what}", self.me)
+        if way_back := removal.way_back:
+            yield PlanStep("give-back", f"{self.me} gives {way_back.what}", self.me)
             return
         for node, units in removal.kept.items():
             text = f"{listed(units)} runs on {node} without farmd"
@@ -169,7 +164,8 @@ class RemovalSurvey:
         if module_values(removal.text).get("mode") == "mirror" or _has_mirror(removal.states):
             removal = self._with_replicas(removal)
             kept = {node: units for node, units in kept.items() if self._has_the_data(removal, node)}
-        self._check_return(removal)
+        if way_back := removal.way_back:
+            way_back.check(self._cluster, name, removal.text, removal.replicas.get(self.me, {}))
         stops = []
         for module in removal.modules:
             states = self._states_of(module)
@@ -204,16 +200,6 @@ class RemovalSurvey:
         may_move = not self.is_managed and replica.get("peer", {}).get("connected")  # Its standby keeps the module.
         return replica.get("role") == "primary" and not may_move
 
-    def _check_return(self, removal: PlannedRemoval) -> None:
-        if removal.is_stack:
-            from farmd.operations.compose.remove import check_stack
-
-            check_stack(self._cluster, removal.name, removal.text, removal.replicas.get(self.me, {}))
-        elif removal.is_guest:
-            from farmd.operations.libvirt_guests import check_guest
-
-            check_guest(self._cluster, removal.name)
-
     def _cost(self, removal: PlannedRemoval) -> str:
         name = removal.name
         if removal.is_application:
@@ -221,7 +207,7 @@ class RemovalSurvey:
         services = [unit for data in removal.states.values() for unit in data["services"]]
         if any(unit.startswith(PROXY_PREFIX) for unit in services):
             return f"The HAProxy of {name} stops, and the VIP has the own ports of the modules behind it again"
-        goes_on = removal.kept or removal.is_stack or removal.is_guest
+        goes_on = removal.kept or removal.way_back
         text = f"farmd no longer watches {name}" if goes_on else f"This stops {name}"
         # The rule of a mirror's port goes with it.
         remaining = [] if removal.replicas else tables(self._configuration["farm_toml"]).get("rule", [])

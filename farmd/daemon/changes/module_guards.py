@@ -25,6 +25,7 @@ from farmd.findings.catalogue.footprint import CONTAINER_DATA_OUTSIDE, CONTAINER
 from farmd.findings.catalogue.operations import PEER_MAY_BE_NEWER
 from farmd.host.containers import ContainerOwner
 from farmd.model.plans import DATA_SET_ASIDE, ChangePlan, Needs, PlanStep, Risk
+from farmd.modules.kinds import workload_of
 
 _EXAMINE_S = 40.0
 """The node weighs its data and the standby's, and asks its database."""
@@ -57,7 +58,7 @@ async def refuse_unmirrored_containers(draft: RevisionDraft, contents: Sequence[
     for module in draft.after.modules:
         if module.pair is None or module.name not in draft.new_mirrors:
             continue
-        if module.compose or not module.units:  # A stack's release puts its data into the mirror.
+        if not (workload_of(module).runs_own_units and module.units):
             continue
         owner = to_json(ContainerOwner.of_module(module))
         for node in firsts.get(module.name, module.pair.nodes):

@@ -6,7 +6,6 @@ They decide only how soon a fault shows. What they miss, the daily drill finds.
 
 from __future__ import annotations
 
-import asyncio
 import glob
 import hashlib
 import os
@@ -18,9 +17,6 @@ from farmd.base.clock import boot_id
 from farmd.checks.probe import CheckNotRun
 from farmd.checks.runner.calls import RunProgram
 from farmd.checks.runner.client import run_outside
-from farmd.compose import node_files
-from farmd.compose.engine import ContainerEngine
-from farmd.compose.images import lacking_images
 from farmd.config.module.values import ModuleConfig
 from farmd.host.cgroups import ControlGroup
 
@@ -91,29 +87,6 @@ class StampReader:
         if status:
             raise OSError(checksum)
         return checksum
-
-
-def running_release(config: ModuleConfig) -> str:
-    """Return what tells the release of the stack `config` that runs on this node from others; "" for other modules."""
-    state = node_files.load_state(config.name) if config.compose else None
-    return str(state.release_ns) if state and state.is_settled else ""
-
-
-async def has_release(config: ModuleConfig, of_primary: str | None) -> bool:
-    """Return whether this standby has the release `of_primary` of the stack `config`, with its images.
-
-    Until then a drill would report what is about to pass, and other findings name what does not. `of_primary` is None
-    if the primary runs none. The result is True for other modules.
-    """
-    if config.compose is None:
-        return True
-    try:
-        stack = await asyncio.to_thread(node_files.load_stack, config.name)
-        if stack is None or of_primary != str(stack.made_ns):
-            return False
-        return not await asyncio.to_thread(lacking_images, ContainerEngine(config.compose.engine), config.name, stack)
-    except OSError:
-        return False
 
 
 def _list_settings_command(directory: str, place: Path) -> str:

@@ -9,7 +9,6 @@ from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.errors import FarmError
-from farmd.config import stacks
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
 from farmd.filter.fence import LocalPrograms
@@ -42,10 +41,7 @@ class ApplicationGroups:
                         self._folders[unit] = cgroups.mount() / group
                 except FarmError:
                     self._asked = None
-        folders = [*self._folders.values(), supervisor.scripts.group.path]
-        if supervisor.config.compose:
-            folders.append(cgroups.mount() / stacks.control_group(supervisor.config.name))
-        return folders
+        return [*self._folders.values(), supervisor.scripts.group.path, *supervisor.workload.control_groups()]
 
 
 class ApplicationFence(Controller):
@@ -104,8 +100,7 @@ class ApplicationFence(Controller):
 
     def _bridges(self) -> frozenset[int]:
         """Return the indices of the interfaces behind which the modules' containers are."""
-        modules = (supervisor.config for supervisor in self._supervisors)
-        prefixes = tuple(stacks.bridge(module.name) for module in modules if module.compose)
+        prefixes = tuple(filter(None, (supervisor.workload.bridge_prefix for supervisor in self._supervisors)))
         return frozenset(
             index for index, name in (socket.if_nameindex() if prefixes else ()) if name.startswith(prefixes)
         )

@@ -12,10 +12,11 @@ import json
 import os
 import shlex
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import asdict
 from fnmatch import fnmatch
+from functools import partial
 from pathlib import Path, PurePath
 from typing import NotRequired, TypedDict, cast
 
@@ -24,18 +25,12 @@ from farmd.base.files.state_file import StateFile
 from farmd.base.phrases import some_of
 from farmd.base.programs import cut_off
 from farmd.client import module_path
-from farmd.compose.node_files import load_stack
 from farmd.config.mirror.reader import overlap
 from farmd.config.module.values import ModuleConfig
 from farmd.daemon.modules.file_users import unequal_users
-from farmd.daemon.modules.libvirt_guests import guest_findings
-from farmd.daemon.modules.stacks import unkept_findings, unkept_watch
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.findings.catalogue.footprint import (
-    CONTAINER_DATA_NOT_MIRRORED,
-    CONTAINER_WRITES_NOT_MIRRORED,
-    CONTAINERS_NOT_EXAMINED,
     FOREIGN_LISTENER,
     LINKED_WRITES_NOT_MIRRORED,
     STANDBY_SETTINGS_DIFFER,
@@ -44,20 +39,18 @@ from farmd.findings.catalogue.footprint import (
     WRITES_NOT_MIRRORED,
 )
 from farmd.findings.catalogue.libvirt_guests import GUEST_RUNS_OTHERWISE
-from farmd.findings.catalogue.stacks import IMAGE_MISSING, OWN_IMAGE_MISSING
-from farmd.findings.finding import Finding, FindingKind, Severity
-from farmd.host import cgroups, containers, datafolders, dpkg, settings_files, systemd, writes
+from farmd.findings.finding import Finding, Severity
+from farmd.host import cgroups, datafolders, dpkg, settings_files, systemd, writes
 from farmd.host.net.listeners import listeners
 from farmd.host.writes import WriteScope, WrittenFile
-from farmd.libvirt.node_files import load_state
-from farmd.model.containers import ContainerNeeds
 from farmd.modules import catalogue, memory
+from farmd.modules.kinds.workload import OtherNode
 from farmd.modules.outside import EmitWithCause
 from farmd.modules.supervisor import ModuleSupervisor
 
 _AGAIN_S, _REPAIRED_S = 300.0, 30.0
 """Seconds between two full checks if nothing is seen to change; shorter while a problem is open."""
-_ASK_S = 10.0
+_ASK_S, _ASK_WORKLOAD_S = 10.0, 20.0
 _MOST_FOLDERS, _FILES_PER_FOLDER, _MOST_SHOWN = 50, 4, 5
 _ROOT_GROUP_ID = 1
 _PROXIES = ("/init.scope", "*/docker.service", "*/containerd.service", "*/podman.service", "*/libpod-*", "*/docker-*")
@@ -101,10 +94,8 @@ class FootprintMonitor(Controller):
         self._standbys_guests = standbys_guests
         self._written = WrittenFiles(supervisor.first_mark.with_name(memory.WRITTEN), emit)
         self._here: list[Finding] = []
-        self._in_guests: list[Finding] = []
-        """The findings about the module's containers, or about its libvirt guest."""
-        self._unkept_watch = unkept_watch(self._config) if self._config.compose else None
-        self._unkept: list[Finding] = []
+        self._passing: list[Finding] = []
+        self._of_workload: list[Finding] = []
         self._there: list[Finding] = []
         self._seen: object = None
         """The start time, standby state and listeners at the last full check. A change calls for another check."""
@@ -141,11 +132,11 @@ class FootprintMonitor(Controller):
         """
         if not self._supervisor.machine.serves:
             self._written.stop()
-            self._seen, self._here, self._in_guests, self._unkept, self._there = None, [], [], [], []
+            self._seen, self._here, self._passing, self._of_workload, self._there = None, [], [], [], []
             return StepResult()
         ports = _ports_by_cgroup(self._config)
-        devices = load_state(self._config.name).devices if self._config.libvirt else ""
-        situation = (self._supervisor.since, self._has_standby(), ports, devices)
+        workload = self._supervisor.workload
+        situation = (self._supervisor.since, self._has_standby(), ports, workload.devices())
         is_due = situation != self._seen or time.monotonic() >= self._due_s
         if is_due:
             self._seen, self._due_s = situation, time.monotonic() + _REPAIRED_S
@@ -153,16 +144,13 @@ class FootprintMonitor(Controller):
             self._written.has_news = False
             self._here = await self._check_files_and_ports(ports)
         if is_due:
-            self._in_guests = await (self._check_guest() if self._config.libvirt else self._check_containers())
-            if self._unkept_watch:
-                self._unkept = await asyncio.to_thread(
-                    unkept_findings, self._unkept_watch, self._config.name, self._peer
-                )
+            self._passing = await workload.passing_findings(self._standby())
+            self._of_workload = await workload.failover_findings(self._standby())
             self._there = await self._compare_with_standby()
             if not self.findings:
                 self._due_s = time.monotonic() + _AGAIN_S
-        elif self._config.compose and self._in_guests:  # The standby is fetching its images.
-            self._in_guests = await self._check_containers()
+        elif self._passing:
+            self._passing = await workload.passing_findings(self._standby())
         elif self.findings:
             self._due_s = min(self._due_s, time.monotonic() + _REPAIRED_S)
         return StepResult(self.findings)
@@ -170,7 +158,7 @@ class FootprintMonitor(Controller):
     @property
     def findings(self) -> list[Finding]:
         """The findings of the last checks, errors first."""
-        findings = [*self._here, *self._in_guests, *self._unkept, *self._there]
+        findings = [*self._here, *self._passing, *self._of_workload, *self._there]
         return sorted(findings, key=lambda finding: finding.kind.severity is not Severity.ERROR)
 
     async def standby_installation(self) -> InstallationData | None:
@@ -202,35 +190,9 @@ class FootprintMonitor(Controller):
             ]
         return findings
 
-    async def _check_guest(self) -> list[Finding]:
-        """Return findings for what would stop the failover of the module's libvirt guest."""
-        standby = self._peer if self._has_standby() else ""
-        return await guest_findings(self._config, self._nodes, standby, self._standbys_guests)
-
-    async def _check_containers(self) -> list[Finding]:
-        """Return findings for the data that the containers keep outside the mirror, and for the standby's images."""
-        name = self._config.name
-        if self._config.compose:
-            stack = await asyncio.to_thread(load_stack, name)
-            names = {stack.pinned_name(name, key): image.name for key, image in stack.images.items()} if stack else {}
-            return await self._check_images(IMAGE_MISSING, self._config.compose.engine, names)
-        owner = containers.ContainerOwner.of_module(self._config)
-        survey = await containers.ask(owner)
-        findings = container_findings(survey, module=name, standby=self._peer, directory=owner.mirrored[0])
-        for engine, images in survey.images.items():
-            findings += await self._check_images(OWN_IMAGE_MISSING, engine, {image: image for image in images})
-        return findings
-
-    async def _check_images(self, kind: FindingKind, engine: str, images: Mapping[str, str]) -> list[Finding]:
-        """Return a finding of `kind` if the standby's `engine` lacks one of `images`, which has each one's title."""
-        if not self._has_standby():
-            return []
-        body = ContainerNeeds(engine, list(images)).as_body()
-        with suppress(FarmError):
-            answer = await self._nodes.call(self._peer, "POST", "/v1/container-needs", body, within_s=_ASK_S)
-            if lacking := [images[image] for image in answer.data["images"]]:
-                return [kind(module=self._config.name, node=self._peer, images=lacking)]
-        return []
+    def _standby(self) -> OtherNode:
+        post = partial(self._nodes.post, self._peer, within_s=_ASK_WORKLOAD_S)
+        return OtherNode(self._peer, post, self._standbys_guests, self._has_standby())
 
     async def _compare_with_standby(self) -> list[Finding]:
         """Return findings for the settings, packages and users that differ on the standby; none if it is away."""
@@ -420,21 +382,6 @@ def unmirrored_finding(
         local=[json.dumps(place) for place, _ in shown],
         **about,
     )
-
-
-def container_findings(survey: containers.ContainerSurvey, **about: str) -> list[Finding]:
-    """Return a finding for each kind of data that, by `survey`, a module's containers keep outside the mirror.
-
-    There is one more if the containers could not all be examined. `about` has the messages' other values, such as
-    `module`.
-    """
-    findings = [CONTAINERS_NOT_EXAMINED(cause=survey.doubt, **about)] if survey.doubt else []
-    kinds = ((CONTAINER_WRITES_NOT_MIRRORED, survey.layer_files), (CONTAINER_DATA_NOT_MIRRORED, survey.mounts))
-    for kind, places in kinds:
-        if shown := places[:_MOST_SHOWN]:
-            local = sorted({json.dumps(place.path) for place in shown})
-            findings.append(kind(places=[place.describe() for place in shown], local=local, **about))
-    return findings
 
 
 def _ports_by_cgroup(config: ModuleConfig) -> dict[int, str]:

@@ -5,8 +5,6 @@ from __future__ import annotations
 
 from starlette.requests import Request
 
-from farmd.apps import layout
-from farmd.config import stacks
 from farmd.daemon.modules.manager import ModuleManager
 from farmd.daemon.runtime.routes import Query
 from farmd.host.journal import read_journal
@@ -18,17 +16,12 @@ _LINES = 200
 async def module_journal(host: ModuleManager, request: Request, module: str) -> JournalData:
     """Return the lines that follow `after`, or else the last `lines`. For an application, those of all processes."""
     lines = Query(request, {"after", "lines"}).number("lines", int, _LINES, low=1, high=MOST_LINES)
-    config = host.supervisor(module).config
-    units = [*config.services, *(timer.service for timer in config.timers)]
-    prefix = ""
-    if config.application:
-        prefix = layout.unit(config.application.name, "")
-        units.append(f"{prefix}*")
-    if config.compose:
-        prefix = stacks.UNIT_PREFIX
+    supervisor = host.supervisor(module)
+    config, workload = supervisor.config, supervisor.workload
+    units = [*config.services, *(timer.service for timer in config.timers), *workload.more_units]
     if not units:  # journalctl would show everything.
         return JournalData(lines=[], end="", has_more=False)
     page = await read_journal(units, request.query_params.get("after", ""), lines)
     for line in page["lines"]:
-        line["process"] = line["process"].removeprefix(prefix)
+        line["process"] = line["process"].removeprefix(workload.unit_prefix)
     return page

@@ -6,25 +6,19 @@ from __future__ import annotations
 import asyncio
 import json
 import time
-from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import Protocol, cast
 
-from farmd.base.errors import FarmError, reason_and_file
-from farmd.base.net.codec import from_json, to_json
+from farmd.base.errors import reason_and_file
+from farmd.base.net.codec import to_json
 from farmd.config.farm.values import FarmConfig
 from farmd.config.libvirt_guests import DEFINITION_FILE
 from farmd.config.module.values import ModuleConfig
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
-from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue import libvirt_guests as findings
-from farmd.findings.finding import Finding
 from farmd.host import systemd, writes
-from farmd.libvirt import definition, needs, node_files
-from farmd.libvirt.domain_xml import DomainXml
-from farmd.libvirt.places import Escapes, GuestScope
+from farmd.libvirt import definition, node_files
 from farmd.libvirt.virsh import Domain
 from farmd.model.cluster.nodes import Role
 from farmd.model.libvirt_needs import GuestNeeds, GuestObstaclesData
@@ -34,7 +28,6 @@ from farmd.modules.machine import ModuleState, Readiness
 
 _COMPARE_S = 60.0
 """So often a standby looks for an edit in its own libvirt. A change in the replica is seen at the next step."""
-_ASK_S = 20.0
 
 
 class Standbys(Protocol):
@@ -115,73 +108,6 @@ class LibvirtGuests(Controller):
         if self._taken.get(module.name) != version:
             definition.GuestDefinition(module.name, Domain(module.libvirt.domain), replica).take_as_standby()
             self._taken[module.name] = version
-
-
-async def guest_findings(
-    module: ModuleConfig, nodes: ClusterNodes, standby: str, neighbours: Sequence[str]
-) -> list[Finding]:
-    """Return what would stop the failover of the guest that `module` runs here. `standby` is "" while there is none.
-
-    `neighbours` are all guests that the standby may have to run. What libvirt or the standby does not say is left out.
-    """
-    assert module.libvirt is not None
-    assert module.pair is not None
-    scope = GuestScope(module.libvirt.domain, list(module.pair.directories), list(module.pair.local))
-    try:
-        definitions = await asyncio.to_thread(needs.definitions_of, Domain(scope.domain))
-    except OSError:
-        return []
-    parts = await asyncio.gather(
-        _definition_findings(module.name, definitions, scope.directories),
-        _escape_findings(module.name, scope),
-        _standby_findings(module.name, definitions, scope.directories, neighbours, nodes, standby),
-    )
-    return [finding for part in parts for finding in part]
-
-
-async def _definition_findings(name: str, definitions: Sequence[str], directories: Sequence[str]) -> list[Finding]:
-    problems = list[Finding]()
-    with suppress(OSError):
-        for kind, obstacles in (
-            (findings.GUEST_UNPROTECTED, needs.own_obstacles(definitions, directories)),
-            (findings.GUEST_RUNS_OTHERWISE, needs.lost_at_boot(definitions)),
-            (findings.GUEST_NOT_UNDERSTOOD, needs.own_doubts(definitions)),
-        ):
-            problems += [kind(module=name, **obstacle) for obstacle in obstacles]
-        memory_bytes = DomainXml(definitions[0]).memory_bytes
-        for obstacle in await asyncio.to_thread(needs.room_obstacles, directories[0], memory_bytes):
-            problems.append(findings.GUEST_WOULD_REBOOT(module=name, **obstacle))
-    return problems
-
-
-async def _escape_findings(name: str, scope: GuestScope) -> list[Finding]:
-    """Return findings for what the guest really writes outside its mirror. Only root sees that."""
-    try:
-        escapes = from_json(Escapes, await writes.ask("farmd.libvirt", "locate", json.dumps(to_json(scope))))
-    except (OSError, FarmError):
-        return []
-    problems = [findings.GUEST_UNPROTECTED(module=name, **obstacle) for obstacle in escapes.obstacles]
-    for place in escapes.outputs:
-        problems.append(findings.GUEST_WRITES_OUTSIDE(module=name, what=place.what, path=place.path))
-    return problems
-
-
-async def _standby_findings(
-    name: str,
-    definitions: Sequence[str],
-    directories: Sequence[str],
-    neighbours: Sequence[str],
-    nodes: ClusterNodes,
-    standby: str,
-) -> list[Finding]:
-    if not standby:
-        return []
-    try:
-        wanted = await asyncio.to_thread(needs.needs_of, definitions, directories, neighbours)
-        answer = await nodes.call(standby, "POST", "/v1/guest-needs", to_json(wanted), within_s=_ASK_S)
-    except (OSError, FarmError):
-        return []
-    return [findings.STANDBY_CANNOT_RUN_GUEST(module=name, node=standby, **lack) for lack in answer.data["obstacles"]]
 
 
 async def _obstacles(body: GuestNeeds) -> GuestObstaclesData:

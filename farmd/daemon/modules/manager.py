@@ -159,7 +159,7 @@ class ModuleManager(Controller):
         """By name, the modules that may run on this node."""
         self._link_followers()
         for supervisor in self.supervisors.values():
-            if supervisor.config.libvirt:
+            if supervisor.workload.is_fenced_by_group:
                 supervisor.subscribe(self.shares.wake)
         self.timers = ModuleTimers(config, self.supervisors, engine, nodes, daemon.emit)
         pairs = {module.name: module.pair.nodes for module in config.modules if module.pair is not None}

@@ -61,7 +61,7 @@ class ModulePrerequisites:
         module, began_s = supervisor.config, time.monotonic()
         self._waiting.add(module.name)
         await asyncio.sleep(0)  # All modules are counted before the first ends its wait.
-        while supervisor.may_wait and not (module.pair or module.application or module.compose):
+        while supervisor.may_wait and supervisor.workload.runs_own_units and not module.pair:
             if (lack := await self._lack(module)) == _NOTHING:
                 break
             is_early = time.monotonic() - began_s < _QUIET_S

@@ -40,7 +40,7 @@ class RestartPolicyRemover(Controller):
     async def step(self) -> StepResult:
         """Remove the policies if the application has started or ended since the last time, or if that is due."""
         config, machine = self._supervisor.config, self._supervisor.machine
-        if config.compose or config.libvirt:  # A stack's override file has `restart: "no"`.
+        if not self._supervisor.workload.runs_own_units:  # A stack's override file has `restart: "no"`.
             return StepResult(again_s=UNTIL_WOKEN)
         start = self._supervisor.since if machine.serves else ""
         is_new = start != self._start

@@ -17,7 +17,6 @@ from farmd.base.tasks import Tasks
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.values.requests import SetWeight
 from farmd.config.farm.values import FarmConfig
-from farmd.config.module.libvirt import without_libvirt
 from farmd.config.module.values import AllFail, ModuleConfig
 from farmd.daemon.modules.pair import PrimaryStandby
 from farmd.daemon.policy.eligibility import MET, MODULE, unmet
@@ -30,6 +29,7 @@ from farmd.findings.catalogue.modules import MODULE_NOT_SERVING
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.cluster.unavailability import Unavailability
 from farmd.model.runtime.events import EventType, ModuleEventType
+from farmd.modules.kinds import workload_of
 from farmd.modules.outside import EmitAbout
 from farmd.stories.book import ON_PURPOSE, UNCHECKED
 
@@ -98,7 +98,7 @@ class ModuleShares(Controller):
         if module.name in self._groups:
             if module.name in self._begun:  # Else farmd has just begun, and no clients have moved.
                 text = "takes its share of the clients" if serves else f"gives its clients away: {reason}"
-                more = {UNCHECKED: True} if serves and module.libvirt and not without_libvirt(module).checks else {}
+                more = {UNCHECKED: True} if serves and workload_of(module).is_unchecked() else {}
                 more |= {ON_PURPOSE: True} if is_commanded and not serves else {}
                 self._emit_about(module.name, ModuleEventType.SHARE, text, cause=reason, serves=serves, **more)
             since_s = asyncio.get_running_loop().time() if module.name in self._intents and serves else None
@@ -160,12 +160,9 @@ class ModuleShares(Controller):
             task.add_done_callback(lambda _: self._taking.remove(group))
 
     def _wants_clients(self, name: str) -> bool:
-        """Return whether this node should own the group of the mirror module `name`.
-
-        The group opens a guest's fence. A guest needs the network to pass a check, so its health does not count.
-        """
+        """Return whether this node should own the group of the mirror module `name`."""
         intent = self._intents[name]
-        return self._pairs[name].runs if intent.module.libvirt else intent.serves
+        return self._pairs[name].runs if workload_of(intent.module).is_fenced_by_group else intent.serves
 
     async def _take_clients(self, group: int, name: str) -> None:
         """Take the clients of the mirror module `name`, unless the register says that the peer has taken over.

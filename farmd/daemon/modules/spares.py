@@ -3,10 +3,10 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import TypedDict
 from urllib.parse import quote
@@ -15,9 +15,6 @@ from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.state_file import StateFile
 from farmd.base.net.codec import to_json
 from farmd.base.phrases import in_bytes, listed, some_of
-from farmd.base.terminal import printable
-from farmd.compose import reading
-from farmd.compose.node_files import load_stack
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.config.mirror.reader import overlap
 from farmd.config.module.values import ModuleConfig, PairConfig, guests_on
@@ -28,14 +25,13 @@ from farmd.daemon.network.firewall import firewall_problem
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.findings.catalogue.api import NO_SUCH_PATH
 from farmd.findings.catalogue.footprint import STANDBY_SETTINGS_DIFFER
-from farmd.host import containers, datafolders, dpkg, spare_folders, systemd
+from farmd.host import datafolders, dpkg, spare_folders, systemd
 from farmd.host.net import listeners
 from farmd.host.spare_folders import FolderSurvey
-from farmd.libvirt import needs as guest_needs
-from farmd.libvirt.virsh import Domain
 from farmd.mirror.datapath.replica_state import has_generation
-from farmd.model.containers import ContainerNeeds
 from farmd.model.new_standby import SpareLack, SpareNeeds
+from farmd.modules.kinds import workload_of
+from farmd.modules.kinds.workload import OtherNode, lack
 
 _ASK_S = spare_folders.SURVEY_S + 10
 _GROWTH, _RESERVE_BYTES = 1.1, 64 << 20
@@ -65,7 +61,7 @@ def _pair(module: ModuleConfig) -> PairConfig:
 async def measure_needs(module: ModuleConfig, replicas: Sequence[str]) -> SpareNeeds:
     """Return what `module`, which runs here on the directories `replicas`, needs of a spare. Raises FarmError."""
     sizes = [survey["bytes"] for survey in await spare_folders.ask(replicas)]
-    if module.compose or module.libvirt or not systemd.present():
+    if not (workload_of(module).runs_own_units and systemd.present()):
         return SpareNeeds(sizes)
     programs: list[str] = []
     packages = await dpkg.packages_of(module.services, ())
@@ -96,15 +92,18 @@ async def lacks_of(
         call = nodes.call(spare.name, "POST", spare_path(module.name), to_json(needs), within_s=_ASK_S)
         answer: SpareData = (await call).data
         lacks += answer["lacks"]
-        lacks += [lack async for lack in _lacks_for_guests(config, nodes, module, spare.name)]
+        post = partial(nodes.post, spare.name, within_s=_ASK_S)
+        lacks += await workload_of(module).spare_lacks(
+            OtherNode(spare.name, post, guests_on(config.modules, spare.name))
+        )
         if not lacks:  # Else the settings differ only because the application is missing.
-            lacks += [lack async for lack in _lacks_for_failover(config, nodes, module, spare, answer["installation"])]
+            lacks += [each async for each in _lacks_for_failover(config, nodes, module, spare, answer["installation"])]
     except (FarmError, OSError) as error:
         if NO_SUCH_PATH.matches(error):  # Release 7227c079.
-            lacks.append(_lack("old-farmd", "its farmd is too old", "Upgrade farmd"))
+            lacks.append(lack("old-farmd", "its farmd is too old", "Upgrade farmd"))
         else:
             step = "See `farmctl status` and `farmctl logs`"
-            lacks.append(_lack("unknown", f"farmd cannot examine it: {reason_and_file(error)}", step))
+            lacks.append(lack("unknown", f"farmd cannot examine it: {reason_and_file(error)}", step))
     return lacks
 
 
@@ -117,38 +116,7 @@ def _conflicts(config: FarmConfig, module: ModuleConfig, spare: str) -> Iterator
         overlaps = any(overlap(ours, theirs) for ours in pair.directories for theirs in other.pair.directories)
         if overlaps or other.pair.port == pair.port:
             cause = f"its module {other.name} has the same {'directory' if overlaps else 'mirror_port'}"
-            yield _lack("in-use", cause, f"Move the standby of {other.name} away, or add another server")
-
-
-async def _lacks_for_guests(
-    config: FarmConfig, nodes: ClusterNodes, module: ModuleConfig, spare: str
-) -> AsyncIterator[SpareLack]:
-    """Yield what `spare` lacks for the libvirt guest or the containers of `module`. Raises FarmError, OSError."""
-    directories = _pair(module).directories
-    if module.libvirt:
-        definitions = await asyncio.to_thread(guest_needs.definitions_of, Domain(module.libvirt.domain))
-        neighbours = guests_on(config.modules, spare)
-        wanted = await asyncio.to_thread(guest_needs.needs_of, definitions, directories, neighbours)
-        body = {**to_json(wanted), "new_folder": directories[0]}  # With it, a guest of the same name is in the way.
-        for obstacle in (await nodes.call(spare, "POST", "/v1/guest-needs", body, within_s=_ASK_S)).data["obstacles"]:
-            yield _lack("guest", obstacle["cause"], obstacle["step"])
-        return
-    for needs in await _container_needs(module):
-        lacking = (await nodes.call(spare, "POST", "/v1/container-needs", needs.as_body(), within_s=_ASK_S)).data
-        if lacking["engine_fault"]:
-            cause = f"it cannot run the containers: {lacking['engine_fault']}"
-            yield _lack("not-installed", cause, f"Install and start {needs.engine}")
-        elif missing := [*lacking["paths"], *lacking["images"]]:
-            yield _lack("not-installed", f"it lacks {some_of(missing)}", "Provide that")
-
-
-async def _container_needs(module: ModuleConfig) -> list[ContainerNeeds]:
-    if module.compose:  # A stack's images come with its release.
-        stack = await asyncio.to_thread(load_stack, module.name)
-        paths = await asyncio.to_thread(reading.node_paths, stack) if stack else []
-        return [ContainerNeeds(module.compose.engine, paths=paths, compose=True, shares=stack.shares if stack else [])]
-    survey = await containers.ask(containers.ContainerOwner.of_module(module))
-    return [ContainerNeeds(engine, list(images)) for engine, images in survey.images.items()]
+            yield lack("in-use", cause, f"Move the standby of {other.name} away, or add another server")
 
 
 async def _lacks_for_failover(
@@ -158,17 +126,17 @@ async def _lacks_for_failover(
     for finding in installation_differences(await installation(module), theirs, module.name, "", spare.name):
         if STANDBY_SETTINGS_DIFFER.matches(finding):
             cause = f"{listed(finding.values['files'])} is not as on {config.me.name}"
-            yield _lack("settings", cause, "Copy those settings")
+            yield lack("settings", cause, "Copy those settings")
     try:
         await refuse_unequal_users(nodes, spare.name, module.name, module.services)
     except FarmError as error:
-        yield _lack("users", error.cause, error.next_step)
+        yield lack("users", error.cause, error.next_step)
     try:
         await refuse_closed_ports(config, spare.name, _pair(module).port)
     except FarmError as error:
-        yield _lack("firewall", error.cause, error.next_step)
+        yield lack("firewall", error.cause, error.next_step)
     if problem := await firewall_problem(config, module, spare):
-        yield _lack("firewall", problem["text"], problem["next_step"])
+        yield lack("firewall", problem["text"], problem["next_step"])
 
 
 # ---- on the spare ----
@@ -177,16 +145,16 @@ async def _lacks_for_failover(
 async def examine_spare(config: FarmConfig, module: ModuleConfig, needs: SpareNeeds) -> SpareData:
     """Return what this node lacks to become the standby of `module`, which has these `needs`. Raises FarmError."""
     if has_generation(config.state_dir / "mirrors" / module.name):
-        lacks = [_lack("former-mirror", "it has not ended its earlier mirror yet", "See `farmctl events`")]
+        lacks = [lack("former-mirror", "it has not ended its earlier mirror yet", "See `farmctl events`")]
     else:
         directories = _pair(module).directories
         surveys = await spare_folders.ask([*directories, *needs.programs])
         folders, programs = surveys[: len(directories)], surveys[len(directories) :]
         missing = [path for path, survey in zip(needs.programs, programs, strict=True) if not survey["exists"]]
-        lacks = [lack async for lack in _lacks_of_application(module, needs, missing)]
+        lacks = [each async for each in _lacks_of_application(module, needs, missing)]
         lacks += folder_lacks(directories, folders, needs.sizes, _former_stamps(config.state_dir, module.name).read())
         if (image_bytes := _pair(module).image_bytes) and (why := await _why_no_image(directories[0], image_bytes)):
-            lacks.append(_lack("no-room", f"its disk cannot hold the image: {why}", "Use a larger disk"))
+            lacks.append(lack("no-room", f"its disk cannot hold the image: {why}", "Use a larger disk"))
     return SpareData(lacks=lacks, installation=await installation(module))
 
 
@@ -207,20 +175,20 @@ async def _lacks_of_application(
     missing = [package for package in needs.packages if not installed.get(package)]
     missing = missing or [unit for unit, state in states.items() if state.load == "not-found"] or [*missing_programs]
     if missing:
-        yield _lack("not-installed", f"it lacks {some_of(missing)}", "Install that, and stop it")
+        yield lack("not-installed", f"it lacks {some_of(missing)}", "Install that, and stop it")
     for package, version in needs.packages.items():
         if installed.get(package) and installed[package] != version:
             cause = f"it has {package} {installed[package]}, not {version}"
-            yield _lack("version", cause, "Install the primary's version")
+            yield lack("version", cause, "Install the primary's version")
     for unit, state in states.items():
         if state.load == "masked":
-            yield _lack("not-installed", f"{unit} is masked", f"Run `systemctl unmask {unit}`")
+            yield lack("not-installed", f"{unit} is masked", f"Run `systemctl unmask {unit}`")
         if state.active not in ("inactive", "failed"):
-            yield _lack("in-use", f"{unit} runs there", f"If nobody needs it, run `systemctl stop {unit}`")
+            yield lack("in-use", f"{unit} runs there", f"If nobody needs it, run `systemctl stop {unit}`")
             return
     for rule in module.rules:
         if len(rule.ports) == 1 and listeners.is_served(rule.protocol, rule.vip, rule.ports):
-            yield _lack("in-use", f"a program has its port {rule.ports.start}/{rule.protocol}", "End that")
+            yield lack("in-use", f"a program has its port {rule.ports.start}/{rule.protocol}", "End that")
 
 
 def folder_lacks(
@@ -236,9 +204,9 @@ def folder_lacks(
         set_aside[survey["device"]] += survey["bytes"]
         is_former_replica = path in former and survey["stamp"] <= former[path]
         if survey["is_used"]:
-            yield _lack("in-use", f"a program works in {path}", "If nobody needs it, end it")
+            yield lack("in-use", f"a program works in {path}", "If nobody needs it, end it")
         elif survey["has_user_data"] and not is_former_replica:
-            yield _lack("own-data", f"it has data of its own in {path}", "Move them away")
+            yield lack("own-data", f"it has data of its own in {path}", "Move them away")
     for path, survey in zip(directories, surveys, strict=True):
         if (device := survey["device"]) not in needed:
             continue
@@ -246,7 +214,7 @@ def folder_lacks(
         least_bytes = max(needed.pop(device), 2 * set_aside[device]) + _RESERVE_BYTES
         if survey["free_bytes"] < least_bytes:
             cause = f"{path} needs {in_bytes(least_bytes)}, and {in_bytes(survey['free_bytes'])} are free"
-            yield _lack("no-room", cause, "Make room")
+            yield lack("no-room", cause, "Make room")
 
 
 async def note_former_replica(state_dir: Path, module: ModuleConfig, *, is_ended: bool) -> None:
@@ -267,7 +235,3 @@ async def note_former_replica(state_dir: Path, module: ModuleConfig, *, is_ended
 
 def _former_stamps(state_dir: Path, module: str) -> StateFile[dict[str, int]]:
     return StateFile.of_type(dict[str, int], state_dir / f"former-replica-{module}.json", {})
-
-
-def _lack(reason: str, cause: str, step: str) -> SpareLack:
-    return SpareLack(reason=reason, cause=printable(cause), step=printable(step))

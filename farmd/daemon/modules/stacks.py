@@ -7,7 +7,6 @@ import asyncio
 import json
 import sys
 from collections.abc import Callable
-from contextlib import suppress
 from typing import cast
 
 from farmd.base.errors import FarmError, reason_and_file
@@ -17,7 +16,6 @@ from farmd.compose import layers, node_files, review
 from farmd.compose.engine import ContainerEngine, name_of
 from farmd.compose.images import lacking_images
 from farmd.compose.runner import stray_containers
-from farmd.compose.unkept import UnkeptWatch
 from farmd.config import stacks
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import ModuleConfig
@@ -25,11 +23,11 @@ from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, 
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue import stacks as findings
 from farmd.findings.catalogue.databases import STACK_DATA_ON_EACH_NODE
-from farmd.findings.catalogue.footprint import STACK_DATA_NOT_MIRRORED, STACK_WRITES_NOT_MIRRORED
 from farmd.findings.finding import Finding
 from farmd.host import systemd, writes
 from farmd.model.cluster.nodes import Role
 from farmd.model.containers import ContainerNeeds, LackingData
+from farmd.modules.kinds.stack import StackWorkload
 
 _AGAIN_S, _OPEN_S = 15.0, 3.0
 _STOP_S = 3700.0
@@ -49,7 +47,11 @@ class ComposeStacks(Controller):
         self._me = config.me.name
         modules = config.modules if config.me.role is Role.NODE else ()
         self._modules = [module for module in modules if module.compose and module.is_on(self._me)]
-        self._unkept = {module.name: unkept_watch(module) for module in self._modules if module.pair is None}
+        self._unkept = {
+            module.name: StackWorkload(module, module.compose).unkept
+            for module in self._modules
+            if module.compose and module.pair is None
+        }
         """The footprint of a mirror has its own."""
 
     async def step(self) -> StepResult:
@@ -127,27 +129,6 @@ class ComposeStacks(Controller):
         except FarmError as error:
             return error.cause
         return end.failure
-
-
-def unkept_watch(module: ModuleConfig) -> UnkeptWatch:
-    """Return a watch for the data of the stack `module` that nothing keeps."""
-    assert module.compose is not None
-    return UnkeptWatch(module.name, module.compose.engine, (*module.uploads, *module.disposable, *module.replicated))
-
-
-def unkept_findings(watch: UnkeptWatch, module: str, standby: str) -> list[Finding]:
-    """Return a finding for each place in which the mirrored stack `module` has data that `standby` lacks. Blocks."""
-    found = []
-    with suppress(OSError):  # `ComposeStacks` reports an engine that is away.
-        for place in watch.places():
-            kind = STACK_DATA_NOT_MIRRORED if place.is_certain else STACK_WRITES_NOT_MIRRORED
-            values = {
-                "places": [printable(place.title)],
-                "step": printable(place.remedy),
-                "name": printable(place.name),
-            }
-            found.append(kind(module=module, standby=standby, **values))
-    return found
 
 
 async def _lacking(body: ContainerNeeds) -> LackingData:

@@ -41,7 +41,6 @@ from farmd.findings.catalogue.modules import (
 from farmd.findings.catalogue.trials import STANDBY_NOT_TRIED, STANDBY_WOULD_NOT_SERVE
 from farmd.findings.finding import Finding
 from farmd.findings.trials import failure_of
-from farmd.libvirt.node_files import load_state
 from farmd.model.answers import ApplicationPart, CheckData, DecisionData, EventData, ModuleData, TrialData
 from farmd.model.libvirt_needs import GUEST_CHECK
 from farmd.model.runtime.resources import ResourceState
@@ -93,7 +92,7 @@ def data_of(supervisor: ModuleSupervisor, decided: list[DecisionData]) -> Module
         stopping=supervisor.is_stopping,
         takeover="manual" if config.pair and not config.pair.by_itself else "auto",
     )
-    if config.libvirt and (standing := load_state(config.name).standing):
+    if standing := supervisor.workload.standing():
         data["guest"] = standing
     return data
 

@@ -30,7 +30,7 @@ from farmd.client import module_path
 from farmd.config.farm.values import FarmConfig
 from farmd.config.mirror.reader import TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED, MirrorConfig
 from farmd.daemon.modules.backups import RECORD_FILE, ModuleBackups
-from farmd.daemon.modules.drill_fingerprints import StampReader, has_release, running_release
+from farmd.daemon.modules.drill_fingerprints import StampReader
 from farmd.daemon.modules.trial_job import bare_job, job_of
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
@@ -211,7 +211,7 @@ class StandbyTrial(Controller):
         """
         with suppress(OSError):
             if self._supervisor.serving:
-                return {"stamp": await self._stamps.of_primary(), _RELEASE: running_release(self._supervisor.config)}
+                return {"stamp": await self._stamps.of_primary(), _RELEASE: self._supervisor.workload.running_release()}
         return {}
 
     async def step(self) -> StepResult:
@@ -312,7 +312,7 @@ class StandbyTrial(Controller):
         if self._record.is_due(time.time(), fingerprints, is_daily=not self._pair.trial_at):
             if self._is_awaited():
                 self._stamps_due_s = now_s
-            is_ready = await has_release(self._supervisor.config, fingerprints.get(_RELEASE))
+            is_ready = await self._supervisor.workload.has_release(fingerprints.get(_RELEASE))
             return is_ready and not self._does_another_run()
         if self._record.stamps:  # Fill in those that could not be taken before the trial.
             self._save_record(replace(self._record, stamps={**fingerprints, **self._record.stamps}))
@@ -320,8 +320,7 @@ class StandbyTrial(Controller):
 
     def _is_awaited(self) -> bool:
         """Return whether this is a stack or a guest before its first drill, for which `module add` waits."""
-        config = self._supervisor.config
-        return bool(config.compose or config.libvirt) and not (self._record.began_s or self._record.has_served)
+        return bool(self._supervisor.workload.drill_program) and not (self._record.began_s or self._record.has_served)
 
     def _does_another_run(self) -> bool:
         """Return whether a drill of any module runs on this node."""

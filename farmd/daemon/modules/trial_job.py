@@ -50,10 +50,8 @@ async def job_of(supervisor: ModuleSupervisor, reached: Callable[[str], str]) ->
     request = bare_job(supervisor).request
     if scripts.has(WHOLE_SCRIPT):
         return SandboxJob(replace(request, script=(config.scripts / WHOLE_SCRIPT).read_text(errors="replace")))
-    if config.compose:
-        return SandboxJob(request, program=DrillProgram("farmd.compose.drill", config.name))
-    if config.libvirt:
-        return SandboxJob(request, program=DrillProgram("farmd.libvirt.drill", config.name))
+    if program := supervisor.workload.drill_program:
+        return SandboxJob(request, program=DrillProgram(program, config.name))
     application = await _application(supervisor, reached)
     query = catalogue.drill_script(config.services)
     if scripts.has(QUERY_SCRIPT):

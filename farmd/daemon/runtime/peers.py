@@ -130,13 +130,12 @@ class ClusterNodes(Controller):
                 raise
             raise PEER_TOO_OLD.error(node=member.name, field=error.subject, me=self._config.me.name) from error
 
-    async def post(self, member: Member, path: str, body: Mapping[str, Any]) -> Mapping[str, Any]:
-        """POST `body` to `path` on the node `member`, wait up to `_COMMAND_S`, and return the data of its answer.
+    async def post(self, node: str | Member, path: str, body: Mapping[str, Any], within_s: float = _COMMAND_S) -> Any:
+        """POST `body` to `path` on `node`, and return the data of its answer.
 
-        `member` may have joined since this farmd has read its configuration.
+        A `Member` may have joined since this farmd has read its configuration.
         """
-        data: Mapping[str, Any] = (await self.call(member, "POST", path, body, within_s=_COMMAND_S)).data
-        return data
+        return (await self.call(node, "POST", path, body, within_s=within_s)).data
 
     async def call_all(
         self,

@@ -3,7 +3,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -22,11 +23,12 @@ from farmd.operations.compose import plain
 from farmd.operations.compose.deploy import require_holder
 from farmd.operations.compose.release import stack_modules
 from farmd.operations.progress import Progress, Steps, slow_call, wait
+from farmd.operations.way_back import GiveBack, WayBack
 
 _UNMOUNT_S = 60.0
 
 
-def check_stack(cluster: Clients, name: str, text: str, replica: Mapping[str, Any]) -> None:
+def _check(cluster: Clients, name: str, text: str, replica: Mapping[str, Any]) -> None:
     """Raise Refused unless this node can give the stack `name` back. `replica` is the status of its mirror here."""
     require_holder(cluster, name, text)
     is_newest = replica.get("newer") in ("this", "neither") and not replica["peer"].get("primary")
@@ -37,7 +39,7 @@ def check_stack(cluster: Clients, name: str, text: str, replica: Mapping[str, An
         raise findings.STACK_ELSEWHERE.error(module=name, cause=cause, nodes=f"{peer}, or switch it over to this node")
 
 
-def prepare_stack_return(name: str, text: str, *, is_wanted: bool) -> Callable[[], Steps[str]] | None:
+def _prepare(cluster: Clients, name: str, text: str, is_wanted: bool, until_removed: ExitStack) -> GiveBack | None:
     """Keep what the removal of the stack `name` deletes, and return what gives the stack back; None without a release.
 
     `text` is its module.toml. If it `is_wanted`, the plain Compose is started where it has the data, or has run before.
@@ -92,3 +94,6 @@ def _give_back(
 
 def _failure(name: str, doing: str, error: OSError, step: str) -> FarmError:
     return findings.STACK_FAILED.error(module=name, doing=doing, cause=printable(reason_and_file(error)), step=step)
+
+
+WAY_BACK = WayBack("its data back to a plain Compose", _check, _prepare)

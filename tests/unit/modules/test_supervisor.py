@@ -626,7 +626,7 @@ async def test_a_slow_application_gets_through_its_start_if_no_other_node_can_ru
             return "it answers"
 
     monkeypatch.setattr("farmd.modules.checking.build", Slow)
-    monkeypatch.setattr("farmd.modules.checking._FIRST_GOOD_S", 0.3)
+    monkeypatch.setattr("farmd.modules.kinds.workload.Workload.first_answer_s", 0.3)
     monkeypatch.setattr("farmd.modules.retries.MOST_REST_S", 0.0)
 
     supervisor = make('mode = "light"\n[[check]]\ntcp = "192.0.2.1:80"\ninterval = "100ms"\nfall = 1')
