@@ -11,7 +11,7 @@ import tempfile
 import zipfile
 from pathlib import Path
 
-from targets import PYTHONS, pip_options
+from targets import PYTHONS, is_needed, pip_options
 
 LOCK = Path(__file__).with_name("requirements.lock")
 
@@ -31,7 +31,7 @@ def locked(architecture: str, cache: Path) -> Path:
         bound = {_name(wheel.name) for wheel in first if not re.search("-(none|abi3)-", wheel.name)}
         for python in PYTHONS[1:]:
             _download(
-                [pin for pin in pins if _name(pin.split("==")[0].replace("-", "_")) in bound],
+                [pin for pin in pins if _name(pin.split("==")[0].replace("-", "_").replace(".", "_")) in bound],
                 python,
                 architecture,
                 wheels,
@@ -78,5 +78,5 @@ def _name(wheel: str) -> str:
 def _download(pins: list[str], python: str, architecture: str, folder: Path) -> None:
     pip = [sys.executable, "-m", "pip", "download", "-qq", "--no-deps", "--require-hashes", "--dest", str(folder)]
     with tempfile.NamedTemporaryFile("w") as lock:
-        print(*pins, sep="\n", file=lock, flush=True)
+        print(*(pin for pin in pins if is_needed(pin, python)), sep="\n", file=lock, flush=True)
         subprocess.run([*pip, *pip_options(python, architecture), "-r", lock.name], check=True)

@@ -16,7 +16,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
-from targets import ARCHITECTURES, PYTHONS, pip_options
+from targets import ARCHITECTURES, PYTHONS, is_needed, marker, pip_options
 
 ROOT = Path(__file__).parents[1]
 LOCK = Path(__file__).with_name("requirements.lock")
@@ -35,12 +35,15 @@ def main() -> None:
     compiled = [pin for pin, found in hashes.items() if not found]
     for architecture in ARCHITECTURES:
         for python in PYTHONS:
-            for pin, wheel in _wheels("--no-deps", *pip_options(python, architecture), *compiled).items():
+            needed = [pin for pin in compiled if is_needed(pin, python)]
+            for pin, wheel in _wheels("--no-deps", *pip_options(python, architecture), *needed).items():
                 hashes[pin].add(_hash(wheel))
     shipped = _resolve(everything).keys()
     building = _resolve(everything, *_BUILD_TOOLS).keys() - shipped
     for lock, pins in ((LOCK, shipped), (BUILDING, building), (DEVELOPMENT, everything.keys())):
-        lines = [" --hash=sha256:".join([pin, *sorted(hashes[pin])]) for pin in sorted(pins, key=str.lower)]
+        lines = [
+            " --hash=sha256:".join([pin + marker(pin), *sorted(hashes[pin])]) for pin in sorted(pins, key=str.lower)
+        ]
         lock.write_text("\n".join(["# Written by packaging/lock.py.", *lines]) + "\n")
 
 

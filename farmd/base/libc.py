@@ -21,11 +21,6 @@ buffer = ctypes.create_string_buffer
 """Room for what a call fills in: `buffer(size)`, or `buffer(begin, size)`."""
 
 
-def load_library(name: str) -> ctypes.CDLL:
-    """Load another shared library by its file name. Raises OSError."""
-    return ctypes.CDLL(name)
-
-
 def call(name: str, *arguments: Any) -> int:
     """Call the C library's function `name`, and return its result. Raises OSError if that is negative.
 

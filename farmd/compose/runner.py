@@ -20,6 +20,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from farmd.base.privacy import private
+from farmd.base.service_manager import notify_systemd
 from farmd.compose import binds, data, layers, node_files, override
 from farmd.compose.engine import (
     FOLDER_LABEL,
@@ -86,7 +87,7 @@ class StackRunner:
             signal.signal(signal.SIGTERM, stop)
             self._prepare()
             self._start_containers()
-            _notify_ready()
+            notify_systemd("READY=1")
             threading.Thread(target=self._follow_events, daemon=True).start()
             self._keep_watching()
         except _Stop:
@@ -296,9 +297,3 @@ def _listens(container: Described, ports: Iterable[int]) -> bool:
         with suppress(OSError), socket.create_connection((address, port), _KNOCK_S):
             return True
     return False
-
-
-def _notify_ready() -> None:
-    """Tell systemd that the unit has started."""
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as channel:
-        channel.sendto(b"READY=1", os.environ["NOTIFY_SOCKET"].replace("@", "\0", 1))

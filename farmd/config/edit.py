@@ -2,6 +2,9 @@
 """The one editor of TOML text. Comments, layout and line ends stay. Pure.
 
 Each edit is made twice: in the text, and in the parsed values. The new text counts only if it parses to those values.
+
+tomlkit cannot do this job. It gathers alternating `[[vip]]` and `[[rule]]` tables, and their comments stay behind. A
+stored revision is compared byte for byte with the file, from which an edit removes `[node]`.
 """
 
 from __future__ import annotations

@@ -3,10 +3,9 @@
 
 from __future__ import annotations
 
-import codecs
+import json
 import re
 import unicodedata
-from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.errors import ConfigError, Problem, reason
@@ -14,15 +13,6 @@ from farmd.base.files.user_tree import open_file
 
 MAX_BYTES = 1 << 20
 """A farm.toml with 64 members and 1000 rules has about 150 kB."""
-_MARKS = (
-    (codecs.BOM_UTF32_LE, "utf-32"),  # It begins like the mark of UTF-16.
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
-_DECLARED = re.compile(rb"""<\?xml[^>]{0,100}\sencoding\s*=\s*["']([A-Za-z][\w.-]{0,40})["']""")
-_WINDOWS = {code: char for code in range(0x80, 0xA0) if (char := bytes([code]).decode("cp1252", "ignore"))}
-"""Where windows-1252 differs from Latin-1, which has only control characters there."""
 _LINE_END = re.compile(r"\r+\n?")
 _NOT_PLAIN = re.compile(r"[^\t\n\r -~]")
 _QUOTES = "\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb\u00b4\u2032\u2033"
@@ -48,9 +38,7 @@ def read_bytes(path: Path, missing: str = "Write one, or name another file.", mo
 
 
 def decode(data: bytes, path: Path) -> str:
-    """Decode `data`, the content of `path`, as UTF-8, UTF-16, UTF-32 or what its XML declaration names.
-
-    Raises ConfigError instead of guessing.
+    """Decode `data`, the content of `path`, as UTF-8, UTF-16 or UTF-32. Raises ConfigError instead of guessing.
 
     Lines end in LF or CRLF. CRLF stays, because revisions have stored it and are compared with what is read here.
     """
@@ -58,8 +46,6 @@ def decode(data: bytes, path: Path) -> str:
     try:
         return _normalize_text(data.decode(encoding))
     except UnicodeDecodeError as error:
-        if (declared := _decode_as_declared(data)) is not None:
-            return _normalize_text(declared)
         before = _normalize_text(data[: error.start].decode(encoding, "replace"))
         line, column = before.count("\n") + 1, len(before) - before.rfind("\n")
         cause = f"byte 0x{data[error.start]:02x} is not {encoding.upper()}"
@@ -67,23 +53,13 @@ def decode(data: bytes, path: Path) -> str:
 
 
 def decode_anyhow(data: bytes) -> str:
-    """Decode `data` like `decode`, but fall back to windows-1252. For files that must load whatever they hold."""
-    try:
-        return decode(data, Path())
-    except ConfigError:
-        return _normalize_text(_decode_windows_1252(data))
+    """Like `decode`, but a byte that is no Unicode becomes U+FFFD. For files in whose comments that does no harm."""
+    return _normalize_text(data.decode(encoding_of(data), "replace"))
 
 
 def encoding_of(data: bytes) -> str:
-    """Detect the Unicode encoding of `data` from its first bytes; "utf-8" if they show no other.
-
-    Without a byte order mark, UTF-16 shows by its zero bytes, which no other plain text has.
-    """
-    if marked := next((name for mark, name in _MARKS if data.startswith(mark)), ""):
-        return marked
-    if len(data) < 2 or data[:2].count(0) != 1:
-        return "utf-8"
-    return "utf-16-le" if data[0] else "utf-16-be"
+    """Return the encoding of Unicode that the first bytes of `data` show. A byte order mark stays in UTF-8's text."""
+    return json.detect_encoding(data).removesuffix("-sig")
 
 
 def odd_character(text: str, *, typographic: bool = True) -> str:
@@ -123,19 +99,3 @@ def _normalize_text(text: str) -> str:
 def _line_end(match: re.Match[str]) -> str:
     """Return the line ends that replace the matched run of CRs: one CRLF if an LF follows, else one LF for each."""
     return "\r\n" if match[0].endswith("\n") else "\n" * len(match[0])
-
-
-def _decode_as_declared(data: bytes) -> str | None:
-    """Decode `data` in the encoding that its XML declaration names; None if it has none, or that fails."""
-    if declaration := _DECLARED.match(data):
-        with suppress(LookupError, ValueError):
-            name = codecs.lookup(declaration[1].decode()).name
-            # Editors on Windows call their own code page ISO-8859-1, and browsers read it so, too.
-            text = _decode_windows_1252(data) if name in ("iso8859-1", "cp1252") else data.decode(name)
-            return text if text.encode().startswith(b"<?xml") else None
-    return None
-
-
-def _decode_windows_1252(data: bytes) -> str:
-    """Decode `data` as windows-1252. Bytes that it leaves undefined are read as Latin-1, so this never fails."""
-    return data.decode("latin-1").translate(_WINDOWS)

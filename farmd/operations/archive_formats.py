@@ -10,6 +10,7 @@ import lzma
 import os
 import re
 import stat
+import sys
 import tarfile
 import tempfile
 import zipfile
@@ -23,8 +24,12 @@ from typing import IO, Any, cast
 
 from farmd.base.phrases import in_bytes
 from farmd.base.terminal import printable
-from farmd.base.zstd import ZstdReader
 from farmd.findings.catalogue.releases import ARCHIVE_NOT_READ, ARCHIVE_TOO_LARGE, BAD_ARCHIVE
+
+if sys.version_info >= (3, 14):
+    from compression import zstd
+else:
+    from backports import zstd
 
 MOST_BYTES = 4 << 30
 MOST_ENTRIES = 500_000
@@ -33,7 +38,7 @@ _DECOMPRESSORS: dict[bytes, Callable[[IO[bytes]], Any]] = {
     rb"\x1f\x8b": gzip.open,
     rb"\xfd7zXZ\0|\x5d\0\0": lzma.open,
     rb"BZh[1-9]": bz2.open,
-    rb"\x28\xb5\x2f\xfd|\x50\x2a\x4d\x18": ZstdReader,  # pzstd begins with a skippable frame.
+    rb"\x28\xb5\x2f\xfd|\x50\x2a\x4d\x18": zstd.open,  # pzstd begins with a skippable frame.
 }
 _ZIP = rb"PK\x03\x04|PK\x05\x06"
 _OTHER_FORMATS = {
@@ -55,7 +60,7 @@ _ZIP_METHODS = (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED)
 """Of bzip2 and LZMA, zipfile unpacks gigabytes before anybody can count them."""
 _OTHER_ZIP_METHODS = {9: "Deflate64", 12: "bzip2", 14: "LZMA", 93: "zstd", 95: "xz", 98: "PPMd"}
 _ZIP_UNIX, _ZIP_ENCRYPTED, _ZIP_UTF8 = 3, 1 << 0, 1 << 11
-_DAMAGE = (OSError, EOFError, zlib.error, lzma.LZMAError, tarfile.TarError, zipfile.BadZipFile)
+_DAMAGE = (OSError, EOFError, zlib.error, lzma.LZMAError, zstd.ZstdError, tarfile.TarError, zipfile.BadZipFile)
 _END_BYTES = 2 * tarfile.BLOCKSIZE
 _LONGEST_LINK_BYTES = 4096
 

@@ -9,7 +9,7 @@ AutoReqProv: no
 # RHEL 9's python3 is 3.9.
 Requires: ((python3 >= @OLDEST_PYTHON@ with python3 < @TOO_NEW_PYTHON@) or python3.12)
 Requires: libc.so.6(GLIBC_@GLIBC@)(64bit), libgcc_s.so.1()(64bit), libbpf.so.1()(64bit), libxxhash.so.0()(64bit)
-Requires: libssl.so.3()(64bit), libcrypto.so.3()(64bit), libzstd.so.1()(64bit)
+Requires: libssl.so.3()(64bit), libcrypto.so.3()(64bit)
 Requires: systemd, iproute, nftables, util-linux, findutils, gawk, grep, sed, bash
 Recommends: bash-completion, dbus-tools, iproute-tc
 Suggests: python3-bcc, e2fsprogs, syncthing

@@ -60,13 +60,16 @@ class ConfLines:
         """Yield the expanded lines of the file `path`, without comments. `depth` is the level of nesting."""
         texts = decode_anyhow(read_bytes(path, "Name a keepalived.conf.")).replace("\r", "").split("\n")
         # An empty line ends a definition of several lines, and a comment does not.
-        lines = (
+        lines = [
             ConfLine(path, number, code)
             for number, text in enumerate(texts, 1)
             if (code := _strip_comment(text)) or not text
-        )
+        ]
+        for line in lines:
+            if "\N{REPLACEMENT CHARACTER}" in line.code:
+                raise line.error("the line is not UTF-8", "Save the file as UTF-8.")
         self._open_files.append(path)
-        yield from self._expand_lines(lines, depth)
+        yield from self._expand_lines(iter(lines), depth)
         self._open_files.pop()
 
     def _expand_lines(self, lines: Iterable[ConfLine], depth: int) -> Iterator[ConfLine]:

@@ -16,8 +16,9 @@ from farmd.config.module.folder import plain_file
 from farmd.config.module.reader import MODULE_FILE
 from farmd.config.module.review import Warn
 from farmd.config.module.scripts import convert_scripts
+from farmd.config.safekit.encoding import known_text
 from farmd.config.safekit.package import MACROS, USERCONFIG, in_utf8, is_package, read_macros, unpack, write_macros
-from farmd.config.text_file import decode, read_bytes
+from farmd.config.text_file import read_bytes
 from farmd.findings.catalogue import files as file_findings
 
 PACKAGE_SUFFIX = ".safe"
@@ -142,10 +143,7 @@ def _normalize_config_file(target: Path, warn: Warn) -> None:
     if not (path := target / name).is_file():
         return  # The reader reports the missing file.
     data = read_bytes(path)
-    if name == USERCONFIG:
-        try:
-            decode(data, path)
-        except ConfigError:
-            warn(file_findings.ENCODING_GUESSED(file=name))
+    if name == USERCONFIG and data and not known_text(data):
+        warn(file_findings.ENCODING_GUESSED(file=name))
     if (plain := in_utf8(data) if name == USERCONFIG else plain_file(name, data)) != data:
         path.write_bytes(plain)

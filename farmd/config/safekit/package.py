@@ -21,6 +21,7 @@ from farmd.base.errors import ConfigError, reason
 from farmd.base.files.user_tree import create_file
 from farmd.base.phrases import some_of
 from farmd.config.module.reader import MODULE_FILE
+from farmd.config.safekit.encoding import userconfig_text
 from farmd.config.safekit.reader import SafeModule, parse_userconfig
 from farmd.config.text_file import decode_anyhow, read_bytes
 from farmd.findings.catalogue.files import NOT_A_MACRO
@@ -58,12 +59,12 @@ def load_package(folder: Path) -> SafeModule:
 
 def read_userconfig(folder: Path) -> str:
     """Return the text of the userconfig.xml of the package in `folder`. Raises ConfigError."""
-    return decode_anyhow(read_bytes(folder / USERCONFIG, "Add the package again."))
+    return userconfig_text(read_bytes(folder / USERCONFIG, "Add the package again."))
 
 
 def in_utf8(data: bytes) -> bytes:
     """Convert the userconfig.xml `data` to UTF-8, and adjust its XML declaration. UTF-8 is returned unchanged."""
-    text = decode_anyhow(data)
+    text = userconfig_text(data)
     if text.encode() == data.removeprefix(codecs.BOM_UTF8):
         return data
     return re.sub(r"""\A(<\?xml[^>]*\sencoding\s*=\s*["'])[\w.-]+""", r"\1UTF-8", text).encode()

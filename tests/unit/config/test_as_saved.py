@@ -20,6 +20,7 @@ from farmd.config.mirror import reader as mirror_reader
 from farmd.config.mirror.schema import MirrorFile
 from farmd.config.module.reader import parse_module
 from farmd.config.module.schema import ModuleFile
+from farmd.config.safekit.encoding import userconfig_text
 from farmd.config.safekit.reader import parse_userconfig
 from farmd.config.schema_errors import plainly
 from farmd.config.text_file import decode, decode_anyhow
@@ -32,7 +33,7 @@ READERS = {
     FARM: lambda data: reader.parse(decode(data, PATH), PATH),
     MODULE: lambda data: parse_module(decode(data, PATH), PATH),
     MIRROR: lambda data: mirror_reader.parse(decode(data, PATH), PATH),
-    USERCONFIG: lambda data: parse_userconfig(decode_anyhow(data), PATH, PATH.parent, {}).config,
+    USERCONFIG: lambda data: parse_userconfig(userconfig_text(data), PATH, PATH.parent, {}).config,
     RING.render(): lambda data: KeyRing.parse(decode_anyhow(data), PATH),
 }
 SHAPES = {FARM: FarmFile, MODULE: ModuleFile, MIRROR: MirrorFile}

@@ -150,6 +150,13 @@ def test_a_file_from_windows_reads_like_a_clean_one(imported, encoding):
     assert imported(text.replace("\n", "\r\n"), encoding=encoding).modules == clean
 
 
+def test_a_value_in_a_code_page_is_not_guessed(imported):
+    with pytest.raises(ConfigError) as caught:
+        imported(instance('notify "/usr/local/bin/prüfe"'), encoding="cp1252")
+
+    assert [problem.line for problem in caught.value.problems] == [6]
+
+
 @pytest.mark.parametrize(
     ("text", "line"),
     [

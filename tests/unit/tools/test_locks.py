@@ -34,7 +34,9 @@ def pins(lock: str) -> dict[str, tuple[str, str]]:
     found: dict[str, tuple[str, str]] = {}
     for line in (ROOT / "packaging" / lock).read_text().splitlines():
         if not line.startswith("#"):
-            pin = re.fullmatch(r"([\w.-]+)==([\w.]+)((?: --hash=sha256:[0-9a-f]{64})+)", line)
+            pin = re.fullmatch(
+                r'([\w.-]+)==([\w.]+)(?: ; python_version < "[\d.]+")?((?: --hash=sha256:\w{64})+)', line
+            )
             assert pin, f"{lock}: {line}"
             found[canonicalize_name(pin[1])] = pin[2], pin[3]
     return found
