@@ -184,7 +184,6 @@ class Client:
         statuses: dict[str, FarmStatus | str] = {}
 
         def ask(node: str) -> None:
-            """Store the status of `node`, or the reason why it cannot be fetched."""
             try:
                 statuses[node] = self.on(node, min(self.timeout_s, within_s)).status().data
             except FarmError as error:
@@ -753,7 +752,6 @@ class Client:
         return self._call("POST", f"/v1/firewall{query}", "Firewall", body, extra_s=80.0)
 
     def _post_member_command(self, member: str, what: str, body: dict[str, Any]) -> Answer[Operation]:
-        """Post the command `what`, such as `drain`, for the node `member`."""
         return self._change("POST", f"/v1/members/{quote(member, safe='')}/{what}", "Operation", body)
 
     def _change(

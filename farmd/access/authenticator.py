@@ -130,7 +130,6 @@ class Authenticator:
         return account, session
 
     def _session_text(self, account: Account, session: LoginSession) -> str:
-        """Return the sealed text of `session`, with the prefix that marks it as a session."""
         assert self._ring is not None
         return _SESSION + passes.session_text(self._ring, account, session)
 

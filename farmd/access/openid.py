@@ -182,7 +182,6 @@ async def _user_info(provider: OpenIdProvider, access_token: str, subject: str) 
 
 
 async def _fetch_discovery(provider: OpenIdProvider) -> Mapping[str, Any]:
-    """Fetch the provider's discovery document, `.well-known/openid-configuration`."""
     return await _request_json("GET", f"{provider.issuer.rstrip('/')}/.well-known/openid-configuration", {})
 
 

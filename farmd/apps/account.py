@@ -71,7 +71,6 @@ def listening_ports() -> set[int]:
 
 
 def _find_user(user: str) -> pwd.struct_passwd | None:
-    """Return the account of `user`, or None if there is none."""
     with suppress(KeyError):
         return pwd.getpwnam(user)
     return None

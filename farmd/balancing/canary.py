@@ -101,7 +101,6 @@ def _log_choices(total: int, chosen: int) -> float:
 
 
 def _sum(first: Votes, second: Votes) -> Votes:
-    """Add up two counts of votes."""
     return Votes(first.bad + second.bad, first.total + second.total)
 
 

@@ -185,7 +185,6 @@ def _drop_expired(state: ShareState, own: NodeReport, peers: Sequence[NodeReport
 
 
 def _failures(nodes: Sequence[NodeReport], symptom: Symptom) -> int:
-    """Return the sum of the recent failed requests with `symptom` on all `nodes`."""
     return sum(node.failures[COUNTED.index(symptom)] for node in nodes)
 
 
@@ -349,7 +348,6 @@ def _latest(windows: Sequence[Votes]) -> Votes:
 
 
 def _move(state: ShareState, now_s: float, percent: int) -> ShareState:
-    """Return `state` with the share changed to `percent` at `now_s`."""
     return replace(state, percent=percent, moved_s=now_s, is_rising=percent >= state.percent, suspect_since_s=None)
 
 
@@ -372,7 +370,6 @@ class GroupBalancer:
     """Keeps one group's tallies and state between the steps."""
 
     def __init__(self, node: int) -> None:
-        """Start with the full share for the node with the number `node`."""
         self.state = ShareState()
         self.unmoved: Evidence | None = None
         """A streak that a move cannot end, because the requests fail on the other nodes, too."""

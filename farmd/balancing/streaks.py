@@ -32,7 +32,6 @@ class FailureStreak:
     """The requests of one group on this node since they began to fail in one way."""
 
     def __init__(self) -> None:
-        """Start without a streak."""
         self._votes = Votes()
         self._began_s = 0.0
         self._failed_s = 0.0

@@ -37,7 +37,6 @@ class FarmError(Exception):
     """The code of the finding behind it, such as `no-other-node`; "" if it has none. See `farmd.findings`."""
 
     def __init__(self, subject: str, cause: str, next_step: str) -> None:
-        """Make an error about `subject`, with its `cause` and the `next_step` that the reader should take."""
         super().__init__(f"{subject}: {cause}. {next_step}")
         self.subject = subject
         self.cause = cause
@@ -107,7 +106,6 @@ class RemoteError(FarmError):
     """Another process has reported an error with a code that has no class here."""
 
     def __init__(self, code: str, subject: str, cause: str, next_step: str) -> None:
-        """Make the error that another process has reported with `code`."""
         super().__init__(subject, cause, next_step)
         self.code = code
 

@@ -14,7 +14,6 @@ class SharedAnswer(Generic[_T]):
     """An answer that is asked for once and given to all requests within `life_s`. An error is not kept."""
 
     def __init__(self, ask: Callable[[], Awaitable[_T]], life_s: float) -> None:
-        """Share the results of `ask`, each for `life_s` seconds."""
         self._ask = ask
         self._life_s = life_s
         self._task: asyncio.Task[_T] | None = None
@@ -32,7 +31,6 @@ class SharedAnswer(Generic[_T]):
         return await asyncio.shield(self._task)
 
     async def _fresh(self) -> _T:
-        """Ask for a new answer, and start its lifetime if that succeeds."""
         answer = await self._ask()  # After an error, `_until_s` stays in the past.
         self._until_s = asyncio.get_running_loop().time() + self._life_s
         return answer

@@ -34,7 +34,6 @@ class Tasks:
             await asyncio.wait(set(self._running))
 
     def _ended(self, task: asyncio.Task[Any]) -> None:
-        """Forget the finished `task`, and pass its exception, if any, to the `failed` callback."""
         self._running.discard(task)
         if self._failed is not None and not task.cancelled() and (error := task.exception()) is not None:
             self._failed(error)

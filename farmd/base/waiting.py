@@ -44,7 +44,6 @@ async def in_loose_thread(work: Callable[[], _T]) -> _T:
     result.set_running_or_notify_cancel()
 
     def run() -> None:
-        """Run `work`, and store its result or exception in the future."""
         try:
             result.set_result(work())
         except Exception as error:

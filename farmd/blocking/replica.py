@@ -236,7 +236,6 @@ def addresses_in(page: ChangesPage) -> list[str]:
 
 
 def _block_data(change: BlockChange, networks: Collection[PackedNetwork]) -> BlockData:
-    """Return the API's description of the block `change`, limited to `networks`."""
     return BlockData(
         networks=list(map(network_text, sorted(networks))),
         by=change.by,
@@ -249,10 +248,8 @@ def _block_data(change: BlockChange, networks: Collection[PackedNetwork]) -> Blo
 
 
 def _encoded(networks: Collection[PackedNetwork]) -> str:
-    """Return the packed `networks`, joined, as base64 text."""
     return b64encode(b"".join(networks)).decode()
 
 
 def _decoded(text: str) -> frozenset[PackedNetwork]:
-    """Parse the base64 `text` of `_encoded` into packed networks."""
     return frozenset(split_networks(b64decode(text)))

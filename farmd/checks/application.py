@@ -42,7 +42,6 @@ class PreparedCheck(ModuleProbe):
                 return
 
     def _find_lack(self) -> str:
-        """Return the first thing that this node lacks, or ""."""
         return next((need for path, need in self._needs.items() if not os.path.exists(path)), "")
 
 

@@ -144,7 +144,6 @@ class HttpCheck(ModuleProbe):
         return ""
 
     def _target_of(self, path: str, answer: HttpAnswer) -> str:
-        """Return the URL that the answer for `path` redirects to, or "" if that is no URL."""
         with suppress(ValueError):
             return urldefrag(urljoin(self._origin + path, quote(answer.location, safe=punctuation))).url
         return ""

@@ -16,7 +16,6 @@ class InterfaceCheck(ModuleProbe):
     """Looks at the flags of one interface."""
 
     def __init__(self, target: str) -> None:
-        """Prepare to check the interface that `target` names, by its name or by one of its IP addresses."""
         self._target = target
         self._name = "" if _is_address(target) else target
 
@@ -41,7 +40,6 @@ class InterfaceCheck(ModuleProbe):
 
 
 def _is_address(text: str) -> bool:
-    """Return whether `text` is an IPv4 or IPv6 address."""
     try:
         ip_address(text)
     except ValueError:

@@ -63,7 +63,6 @@ async def poll_once(check: ModuleCheck, around: CheckContext) -> str:
 
 
 def _service(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
-    """Build the probe for a `service` check."""
     if around.is_frozen_by_farmd is None:
         return ServiceCheck(check.target)
     return WorkingServiceCheck(check.target, around.is_frozen_by_farmd)
@@ -80,7 +79,6 @@ def _tcp(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
 
 
 def _http(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
-    """Build the probe for an `http` check."""
 
     def reached(host: str) -> str:
         """Return the address to connect to for the URL's `host`."""
@@ -98,7 +96,6 @@ def _http(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
 
 
 def _dns(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
-    """Build the probe for a `dns` check."""
     name, expected = check.dns_question()
     host, port = check.endpoint()
     return DnsCheck(name, around.reached(host), port, expected)

@@ -59,7 +59,6 @@ class ProcessCheck(ModuleProbe):
         )
 
     def _fits(self, process: processes.ServerProcess) -> bool:
-        """Return whether the name and command line of `process` match the check's patterns."""
         # The kernel keeps 15 characters of a name.
         if not (self._name.fullmatch(process.name) or process.name == self._name.pattern[:15]):
             return False

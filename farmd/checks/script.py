@@ -63,9 +63,6 @@ class ScriptCheck(ProgramCheck):
     """A script of the module, run as root in its own folder."""
 
     def __init__(self, check: ModuleCheck, around: CheckContext) -> None:
-        """Prepare to run the script that `check` names, in the script folder and control group of its module
-        (`around`).
-        """
         self._path = around.scripts / check.target
         argv = around.group.command([str(self._path), *check.argument_words()])
         call = RunProgram(argv, dict(around.environment), str(self._path.parent), around.group.name, check.timeout_s)
@@ -82,6 +79,5 @@ class CommandCheck(ProgramCheck):
     """A command line. People know it by the check's name, because the line may hold a password."""
 
     def __init__(self, check: ModuleCheck, around: CheckContext) -> None:
-        """Prepare to run the command line of `check` as its user, in the control group of its module (`around`)."""
         argv, environment = shell.launcher(check.target, check.user, around.group, around.environment)
         super().__init__(check.name, RunProgram(argv, environment, "/", around.group.name, check.timeout_s))

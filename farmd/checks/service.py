@@ -35,7 +35,6 @@ class _RunningServices:
         return unit.removesuffix(".service") in await asyncio.shield(self._listing)
 
     async def _list(self) -> list[str]:
-        """Return the names of the running services, or none if systemd cannot be asked."""
         with suppress(FarmError, OSError, RuntimeError):
             return await systemd.running() if systemd.present() else []
         return []

@@ -48,7 +48,6 @@ class TcpCheck(ModuleProbe):
 
 
 async def _addresses(host: str) -> list[str]:
-    """Return the IP addresses of `host`, which is a name or an address."""
     with suppress(ValueError):  # An address needs no thread for a look-up.
         return [str(ip_address(host))]
     address_infos = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
@@ -135,7 +134,6 @@ def hang_up(writer: asyncio.StreamWriter) -> None:
 
 
 def _failure(host: str, port: int, error: OSError) -> CheckFailed:
-    """Return the CheckFailed that explains the `error` of connecting to `host` and `port`."""
     if isinstance(error, ConnectionRefusedError):
         is_local = any(listener.port == port and listener.address.is_loopback for listener in listeners(Protocol.TCP))
         hint = "; a program on this node listens on that port, but only on a loopback address" if is_local else ""

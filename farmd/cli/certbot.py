@@ -181,7 +181,6 @@ class _CertbotModule(NamedTuple):
 
 
 def _plan(module: _CertbotModule | None, *, only_registers: bool) -> ChangePlan:
-    """Return the plan of the command, which first adds `module` if there is one."""
     thing = "an ACME account" if only_registers else "a certificate"
     steps = (PlanStep("certbot", f"certbot gets {thing}"), PlanStep("publish", "All nodes get certbot's files"))
     if module is None:

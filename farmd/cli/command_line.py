@@ -128,7 +128,6 @@ def run_command_line(arguments: Sequence[str]) -> int:
 
 
 def _format_usage_error(error: Exception) -> str:
-    """Format one of Typer's usage errors as a message with the command, the cause and a pointer to `--help`."""
     context = getattr(error, "ctx", None)
     command = context.command_path if context else "farmctl"
     cause = error.format_message() if hasattr(error, "format_message") else str(error)

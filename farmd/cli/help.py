@@ -89,7 +89,6 @@ def _finding_help(kinds: list[FindingKind]) -> str:
 
 
 def _topic_index(pages: dict[str, Path]) -> str:
-    """Return the list of the manual's topics with their titles, grouped by folder."""
     width = max(map(len, pages), default=0)
     return "\n\n".join(
         "\n".join([f"{folder.name}:", *(f"  {topic:<{width}}  {title_of(page)}" for topic, page in folder_pages)])

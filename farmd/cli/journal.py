@@ -37,7 +37,6 @@ class _NodeJournal:
     """Reads one node's part of the stream."""
 
     def __init__(self, session: Session, module: str, node: str, lines: SimpleQueue[_NodeLine]) -> None:
-        """Prepare to put the lines of `module` on `node` into the queue `lines`."""
         self.node = node
         self._client = session.on(node).patient(_ANSWER_S).client()
         self._module = module
@@ -133,7 +132,6 @@ def _nodes(session: Session) -> list[str]:
 
 
 def _drain(queue: SimpleQueue[_NodeLine]) -> list[_NodeLine]:
-    """Take all lines out of `queue`."""
     lines = []
     with suppress(Empty):
         while True:

@@ -359,12 +359,10 @@ def heal(session: Session, name: NameOption = "lab") -> None:
 
 
 def _report_change(session: Session, name: str, change: str, text: str) -> None:
-    """Print `text`, or with --json the lab's `name` and the `change` that was made to it."""
     session.emit("Lab", {"name": name, "change": change}, text)
 
 
 def _status_data(seen: LabStatus) -> dict[str, Any]:
-    """Convert a lab's status to the data that `farmctl lab status --json` prints."""
     hosts = [
         {
             "name": host_status.host.name,

@@ -82,7 +82,6 @@ def promote(
 
 
 def _is_standalone_mirror(session: Session, name: str) -> bool:
-    """Return whether `name` is a mirror on this node that belongs to no module."""
     client = session.client()
     with suppress(Refused):  # A node outside of a cluster has no modules, and refuses the question.
         if any(module["name"] == name for module in client.modules().data["modules"]):

@@ -167,7 +167,6 @@ def verb(*, any_node: bool = False, **settings: Any) -> Callable[[V], V]:
     """
 
     def register(function: V) -> V:
-        """Record the verb's settings in `VERBS`, and return `function` unchanged."""
         VERBS[function] = {"any_node": any_node, **settings}
         return function
 

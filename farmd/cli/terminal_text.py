@@ -32,7 +32,6 @@ class TerminalText:
         return self._render_blocks(tree.children, width).replace(_GLUE, " ")
 
     def _render_blocks(self, nodes: Sequence[SyntaxTreeNode], width: int) -> str:
-        """Render the Markdown blocks `nodes`, with a blank line between them."""
         return "\n\n".join(filter(None, (self._render_block(node, width) for node in nodes)))
 
     def _render_block(self, node: SyntaxTreeNode, width: int) -> str:
@@ -54,7 +53,6 @@ class TerminalText:
         return ""
 
     def _render_list_items(self, node: SyntaxTreeNode, width: int) -> Iterator[str]:
-        """Yield each item of the Markdown list `node` as indented text, with its bullet or number."""
         for number, item in enumerate(node.children, int(node.attrs.get("start", 1))):
             mark = f"{number}. " if node.type == "ordered_list" else "- "
             text = self._render_blocks(item.children, width - len(mark))

@@ -137,7 +137,6 @@ def _service(config: Config, name: str, drill: NodeDrill, networks: Mapping[str,
 
 
 def _memberships(service: Config) -> dict[str, list[str]]:
-    """Return the networks of `service`, each with the service's aliases there."""
     if service.get("network_mode"):
         return {}
     networks = service.get("networks") or {"default": None}

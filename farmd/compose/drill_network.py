@@ -122,6 +122,5 @@ def _spare_subnets(engine: ContainerEngine, reserved: Sequence[IPv4Network]) -> 
 
 
 def _subnets(network: Described) -> list[IPv4Network]:
-    """Return the IPv4 subnets of the engine's `network`."""
     subnets = (ip_network(pool["Subnet"], strict=False) for pool in network["IPAM"].get("Config") or ())
     return [subnet for subnet in subnets if isinstance(subnet, IPv4Network)]

@@ -217,7 +217,6 @@ def name_of(container: Described) -> str:
 
 
 def _message(body: bytes) -> str:
-    """Return the cause in the `body` of a refusal."""
     with suppress(ValueError, KeyError, TypeError):
         return str(json.loads(body)["message"])
     return body.decode(errors="replace").strip()[:200]

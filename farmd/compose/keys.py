@@ -259,7 +259,6 @@ def _is_harmless_bind(stack: Stack, source: str, *, is_written: bool) -> bool:
 
 
 def _settings_of(stack: Stack, service: str) -> Iterator[tuple[str, _Setting]]:
-    """Yield the settings of `service` and of all that it uses, each with the title of what has it."""
     own = stack.services[service]
     used = {
         "networks": own.get("networks", ()),

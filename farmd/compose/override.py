@@ -89,7 +89,6 @@ def open_ports(stack: Stack, settings: StackSettings) -> list[PublishedPort]:
 
 
 def _service_changes(name: str, stack: Stack, settings: StackSettings, service: str) -> dict[str, object]:
-    """Return the settings that the module `name` changes for `service`."""
     own = stack.services[service]
     changes: dict[str, object] = {
         "image": stack.pinned_name(name, service),

@@ -92,7 +92,6 @@ def _changed_names(stack: Stack, service: Mapping[str, Any]) -> list[str]:
 
 
 def _network_obstacles(stack: Stack, name: str, service: Mapping[str, Any], vips: Collection[str]) -> Iterator[str]:
-    """Yield what is wrong with the networks and the ports of the `service` called `name`."""
     for network in service.get("networks", ()):
         declared = stack.config["networks"][network]
         if declared.get("external"):
@@ -115,7 +114,6 @@ def _network_obstacles(stack: Stack, name: str, service: Mapping[str, Any], vips
 
 
 def _volume_obstacles(stack: Stack, name: str) -> Iterator[str]:
-    """Yield what is wrong with the named volumes of the service `name`."""
     for mount in stack.mounts(name):
         volume = mount.get("source")
         if mount["type"] != "volume" or not volume or stack.is_remote_volume(volume):

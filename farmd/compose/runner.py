@@ -125,7 +125,6 @@ class StackRunner:
         _tell_of_kept(layers.remove_keeping(self._engine, self._name, strays))
 
     def _start_containers(self) -> None:
-        """Have Compose start the containers that do not run, in the order of their dependencies."""
         self._awaits_recovery = False
         if failure := self._compose("up", "--detach", "--no-build", *self._stack.services):
             seen = map(self._seen, self._containers())
@@ -188,7 +187,6 @@ class StackRunner:
         return list(filter(is_farmds, containers))
 
     def _seen(self, container: Described) -> ContainerSeen:
-        """Return what the watch needs to know of `container`."""
         state, service = container["State"], service_of(container)
         health = state.get("Health") or {}
         probes = health.get("Log") or [{"Output": ""}]
@@ -225,13 +223,11 @@ class StackRunner:
             time.sleep(1)
 
     def _argv(self, *words: str) -> list[str]:
-        """Return the command line of Compose for the stack, ending in `words`."""
         folder = stacks.release_folder(self._name) / stacks.PROJECT_FOLDER
         options = [f"--project-name={self._stack.project(self._name)}", f"--project-directory={folder}"]
         return [*self._engine.compose_argv, *options, *(f"--file={file}" for file in self._files), *words]
 
     def _compose(self, *words: str) -> str:
-        """Run Compose with `words`, and return the cause of its failure, or ""."""
         pipe = subprocess.PIPE
         argv, environment = self._argv(*words), self._stack.variables | self._engine.environment
         with subprocess.Popen(argv, env=environment, stderr=pipe, start_new_session=True) as process:

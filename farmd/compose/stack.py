@@ -304,7 +304,6 @@ def is_loopback(address: str) -> bool:
 
 
 def _declared_tcp_ports(service: Mapping[str, Any]) -> Iterator[int]:
-    """Yield the single TCP ports in the container that the `expose` and `ports` of `service` name."""
     for entry in service.get("expose", ()):
         if (number := str(entry).removesuffix("/tcp")).isdecimal():
             yield int(number)

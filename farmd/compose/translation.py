@@ -77,7 +77,6 @@ def _ports_of(rule: Mapping[str, Any]) -> set[ServedPort]:
 
 
 def _ranges(ports: Collection[ServedPort]) -> list[tuple[int | str, str]]:
-    """Return the values of `port` and `protocol` for the fewest rules that have `ports`."""
     runs: list[tuple[list[int], str]] = []
     for port, protocol in sorted(ports, key=lambda served: served[::-1]):
         if not runs or (runs[-1][0][-1] + 1, runs[-1][1]) != (port, protocol):

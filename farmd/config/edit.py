@@ -171,7 +171,6 @@ def _parent(values: Any, path: Path) -> Any:
 
 
 def _deep_copy(value: object) -> object:
-    """Return a deep copy of the TOML `value`, with tuples turned into lists."""
     if isinstance(value, dict):
         return {key: _deep_copy(inner) for key, inner in value.items()}
     return list(map(_deep_copy, value)) if isinstance(value, list | tuple) else value
@@ -285,7 +284,6 @@ class _Draft:
             self._splice(0, 0, f"{pair}\n")
 
     def _add_line(self, after: TomlEntry, line: str) -> None:
-        """Insert `line` below the entry `after`, with the same indentation."""
         end = self.line_span(after).stop
         self._splice(end, end, f"{self._line_prefix(after)}{line}\n")
 
@@ -323,7 +321,6 @@ class _Draft:
         return not self._line_prefix(item).strip() and after == ("," if item.comma else "")
 
     def _line_prefix(self, entry: TomlEntry) -> str:
-        """Return the text that stands before `entry` on its first line."""
         return self.text[self.line_span(entry).start : entry.start]
 
     def _value_entry(self, path: Path) -> TomlEntry | None:
@@ -342,5 +339,4 @@ class _Draft:
         ]
 
     def _splice(self, start: int, end: int, new: str) -> None:
-        """Replace the text from `start` to `end` by `new`, converted to the file's line ends."""
         self.text = self.text[:start] + re.sub(r"\r?\n", self._newline, new) + self.text[end:]

@@ -73,7 +73,6 @@ def render_for_systemd(variables: Mapping[str, str]) -> str:
 
 
 def _end_of(pattern: re.Pattern[str], text: str, position: int) -> int:
-    """Return the position in `text` behind what `pattern` matches at `position`."""
     match = pattern.match(text, position)
     return match.end() if match else position
 

@@ -48,7 +48,6 @@ def _excerpt(problem: Problem, lines: list[str]) -> list[str]:
 
 
 def _read_or_empty(file: str) -> str:
-    """Return the text of `file`, or "" if it is no regular file or cannot be read."""
     try:
         return decode_anyhow(read_bytes(Path(file))) if os.path.isfile(file) else ""
     except ConfigError:

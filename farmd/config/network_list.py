@@ -112,7 +112,6 @@ def _read_lines(text: str, path: Path) -> NetworkList:
 
 
 def _why_no_network(text: str) -> str:
-    """Return why `text` is no IP address or network, or "" if it is one."""
     try:
         pack_network(text)
     except ValueError as error:
@@ -339,6 +338,5 @@ def _text_records(document: object, key: str) -> Iterator[dict[str, str]]:
 
 
 def _error_at(text: str, position: int, path: Path, cause: str, step: str) -> ConfigError:
-    """Return a ConfigError at the line and column of the offset `position` in `text`, the content of `path`."""
     line, column = text.count("\n", 0, position) + 1, position - text.rfind("\n", 0, position)
     return ConfigError((Problem(str(path), line, column, cause, step),))

@@ -100,7 +100,6 @@ def _validate(shape: type[_T], text: str, path: FilePath) -> tuple[_T, dict[Path
 
 
 def _value_at(data: Any, path: Path) -> Any:
-    """Return the value at `path` in the nested tables and arrays `data`."""
     return reduce(getitem, path, data)
 
 
@@ -176,7 +175,6 @@ def _reworded_error(detail: ErrorDetails, data: dict[str, Any], shape: type[Tabl
 
 
 def _not_a_table(path: Path, table: str, value: object, shape: type[Table]) -> ValidationError:
-    """Return the error for a `value` at `path` that should be the table, or the tables, named `table` in `shape`."""
     if get_origin(shape.model_fields[table].annotation) is dict:
         step = f"Write [{table}.NAME] on a line, once for each."
         return ValidationError(path, f'"{table}" is {shown(value)}, not tables with names', step)
@@ -190,12 +188,10 @@ def _not_a_table(path: Path, table: str, value: object, shape: type[Table]) -> V
 
 
 def _is_array(table: str, shape: type[Table]) -> bool:
-    """Return whether `table` may come several times in the schema `shape`, as `[[table]]`."""
     return get_origin(shape.model_fields[table].annotation) is list
 
 
 def _required_keys_text(table: str, shape: type[Table]) -> str:
-    """List the required keys of `table` in the schema `shape`, as part of a sentence."""
     return listed([name for name, field in tables_of(shape)[table].model_fields.items() if field.is_required()])
 
 
@@ -207,7 +203,6 @@ def _keys_beside(path: Path, shape: type[Table]) -> tuple[str, ...]:
 
 
 def _unknown_key(path: Path, where: str, shape: type[Table]) -> ValidationError:
-    """Return the error for the unknown key at `path` in the table labelled `where`, with a suggestion."""
     key = str(path[-1])[:60]
     known = _keys_beside(path, shape)
     if len(path) == 1:

@@ -108,7 +108,6 @@ def release_errors(releases: Sequence[ReleaseCommands], shared: Sequence[SharedP
 
 
 def _lies_in(release: ReleaseCommands, shared: SharedPath) -> bool:
-    """Return whether the folder of `release` is, or lies below, the shared path `shared`."""
     return Path(release.path).is_relative_to(shared.path) and ".." not in Path(release.path).parts
 
 

@@ -100,5 +100,4 @@ def kept_repository(name: str) -> str:
 
 
 def _digest(text: str) -> str:
-    """Return a checksum of `text` in hexadecimal."""
     return hashlib.sha256(text.encode()).hexdigest()

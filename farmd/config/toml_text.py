@@ -284,25 +284,20 @@ class _Scanner:
         return tuple(names), tuple(spans)
 
     def _skip_line_ends(self) -> str:
-        """Move to the next token that is no line end, and return it."""
         while self._peek() == "\n":
             self._at += 1
         return self._peek()
 
     def _accept(self, token: str) -> bool:
-        """Consume the next token if it is `token`, and return whether it was."""
         is_next = self._peek() == token
         self._at += is_next
         return is_next
 
     def _peek(self) -> str:
-        """Return the next token without consuming it, or "" at the end."""
         return self._tokens[self._at][0] if self._at < len(self._tokens) else ""
 
     def _next_start(self) -> int:
-        """Return the offset at which the next token begins."""
         return self._tokens[self._at].start()
 
     def _previous_end(self) -> int:
-        """Return the offset at which the last consumed token ends."""
         return self._tokens[self._at - 1].end()

@@ -44,7 +44,6 @@ def _as_code(match: re.Match[str]) -> str:
 
 @cache
 def _pages() -> dict[str, Path]:
-    """Return the files of the manual's pages, by topic."""
     return topics(manual())
 
 

@@ -94,7 +94,6 @@ class Renderer:
 
 @cache
 def _templates() -> Environment:
-    """Return the Jinja environment of the console, with all templates read into memory."""
     digest = hashlib.sha256(b"".join(file.read_bytes() for file in sorted(STATIC.iterdir()))).hexdigest()
     templates = Environment(
         # An upgrade replaces the files while this process goes on.

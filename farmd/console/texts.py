@@ -16,7 +16,6 @@ _FEW = 3
 
 
 def _load_texts() -> Mapping[str, str]:
-    """Read texts.toml, and return its texts by `table.name`."""
     by_table = tables(read_text(_FILE), _FILE)
     return {f"{table}.{name}": text for table, texts in by_table.items() for name, text in texts.items()}
 

@@ -269,7 +269,6 @@ class LocalFarm:
         self._emit_start()
 
     def _make_departure(self, nodes: ClusterNodes, gateway: GatewayMonitor | None) -> Departure:
-        """Create the `Departure` that takes this node out of the cluster, wired to the tiebreaker or `gateway`."""
         missed = watch.unreachable if (watch := self._votes or gateway) else lambda: ""
         probe_store = self._votes.probe_store if self._votes else None
         return Departure(self._engine, self._config, self._emit, self._modules.movable, nodes, missed, probe_store)
@@ -400,12 +399,10 @@ class LocalFarm:
         await self._ports.end(ending)
 
     def _module_here(self, name: str) -> ModuleHere | None:
-        """Return the state of the module `name` on this node, or None if this node does not run it."""
         supervisor = self._modules.supervisors.get(name)
         return None if supervisor is None else ModuleHere(*supervisor.displayed_state, supervisor.serving)
 
     def _listeners(self) -> list[listeners.Listener]:
-        """Return this host's listening sockets for the protocols that the rules use."""
         return listeners.listeners(*{rule.protocol for rule in self._config.rules})
 
     def _served_listeners(self) -> list[listeners.Listener]:

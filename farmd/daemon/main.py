@@ -166,7 +166,6 @@ def _check_config(path: Path, server: ServerConfig | None) -> None:
 
 
 def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
-    """Load the configuration, set this node of a cluster up, and run the daemon with all its controllers."""
     arguments.has_left_the_farm |= folder.archive_of(arguments.config).is_removed(arguments.config)
     newest, files, put_aside = load_at_start(arguments.config, as_ordered=arguments.as_ordered)
     # From here on, somebody may have edited the files on the disk.
@@ -303,7 +302,6 @@ def _run(daemon: Daemon, on_left: Callable[[], None] = lambda: None) -> None:
 
 
 def _parse(argv: Sequence[str]) -> argparse.Namespace:
-    """Parse farmd's command line."""
     parser = argparse.ArgumentParser(
         prog="farmd", description=_DESCRIPTION, formatter_class=argparse.RawDescriptionHelpFormatter
     )
@@ -322,7 +320,6 @@ def _parse(argv: Sequence[str]) -> argparse.Namespace:
 
 
 async def _serve(daemon: Daemon) -> Ending:
-    """Run `daemon` with handlers for SIGTERM, SIGINT and SIGHUP, and log and return how it ended."""
     loop = asyncio.get_running_loop()
     reserve_threads()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -337,6 +334,5 @@ async def _serve(daemon: Daemon) -> Ending:
 
 
 async def _reload(daemon: Daemon) -> None:
-    """Reload the configuration after a SIGHUP."""
     with suppress(FarmError):  # The error is logged as an event; there is no caller to answer.
         await daemon.reload_edit()

@@ -161,16 +161,13 @@ class Daemon:
                 self.reload()
 
     def _files(self) -> ClusterFiles | None:
-        """Return a snapshot of the cluster's files as they are on this node's disk now."""
         return snapshot(reader.load(self._config_path))
 
     def _is_read_only(self) -> bool:
-        """Return whether the folder of the API's socket exists and cannot be written to."""
         folder = self.server.api_socket.parent
         return folder.exists() and not os.access(folder, os.W_OK)
 
     def _read_only_error(self, step: str) -> FarmError:
-        """Return the error that the folder of the API's socket is read-only, with the remedy `step`."""
         return RUN_DIRECTORY_READ_ONLY.error(folder=self.server.api_socket.parent, remedy=step)
 
     async def heard(self) -> Mapping[NodeId, ConfigId | None]:

@@ -80,7 +80,6 @@ def timers_of(module: str, statuses: Mapping[str, FarmStatus]) -> list[TimerData
 
 
 def _parts(statuses: Mapping[str, FarmStatus]) -> Iterator[tuple[str, ModuleData, ApplicationPart]]:
-    """Yield the node, the status and the `application` key of each module that belongs to an application."""
     for node, status in statuses.items():
         for module in status.get("modules", ()):
             if "application" in module:

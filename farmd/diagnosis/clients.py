@@ -50,7 +50,6 @@ class ServiceClients:
     """The recent clients of one service, on the nodes that still get new ones."""
 
     def __init__(self, name: str, statuses: Mapping[str, FarmStatus]) -> None:
-        """Collect the traffic and client counts of the service `name` from the nodes' `statuses`."""
         self._name = name
         self._statuses = statuses
         self._traffic = {

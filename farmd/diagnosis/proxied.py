@@ -25,7 +25,6 @@ class ProxiedRequests:
     """The recent requests of one application behind the proxies. It answers the same questions as `ServiceClients`."""
 
     def __init__(self, name: str, statuses: Mapping[str, FarmStatus]) -> None:
-        """Collect what each node's proxy has counted for the application `name`, from the nodes' `statuses`."""
         self._name = name
         self._seen: dict[str, list[tuple[str, float, ProxiedNodeData]]] = {}
         """By node, what each proxy says of it: the proxy's node, its seconds, and the data."""
@@ -105,7 +104,6 @@ class ProxiedRequests:
         )
 
     def _counts(self, nodes: Sequence[str]) -> RequestCounts:
-        """Return the sum of the recent request counts that all proxies have for `nodes`."""
         return sum((RequestCounts(**data["recent"]) for node in nodes for _, _, data in self._seen[node]), NO_REQUESTS)
 
     def _fail(self, part: float) -> bool:

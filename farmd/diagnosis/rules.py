@@ -100,7 +100,6 @@ def _with_all_nodes(problem: ObservedFinding, closed: Sequence[ObservedFinding])
 
 
 def _not_serving(status: FarmStatus) -> Iterator[Finding]:
-    """Yield a finding for each mirror, rule and member that one node's `status` shows as not serving."""
     for mirror in status.get("mirrors", ()):
         if mirror["wanted"] and not mirror["serving"]:
             yield health.MIRROR_UNUSABLE(mirror=mirror["name"], why=mirror["why"])
@@ -121,7 +120,6 @@ def _not_serving(status: FarmStatus) -> Iterator[Finding]:
 
 
 def _of_this_node(status: FarmStatus) -> Iterator[Finding]:
-    """Yield findings if the node with this `status` is in no started view, or has no lease."""
     nodes = [member for member in status["members"] if member["role"] == Role.NODE]
     if status["view"] is None or not status["view"]["started"]:
         others_serve = any(member["state"] == MemberState.UP for member in nodes)
@@ -132,7 +130,6 @@ def _of_this_node(status: FarmStatus) -> Iterator[Finding]:
 
 
 def _of_member(member: MemberData) -> Iterator[Finding]:
-    """Yield findings if `member` is not up, or is unavailable in one of its groups."""
     name, state = member["name"], member["state"]
     if member.get("lost"):
         return

@@ -65,7 +65,6 @@ class Wording:
     """Turns findings into the problems that are shown. Findings that differ only in their server share one."""
 
     def __init__(self, node_count: int) -> None:
-        """Prepare to word the findings of a diagnosis for which `node_count` nodes have answered."""
         self._node_count = node_count
         self._problems: dict[ObservedFinding, ProblemData] = {}
 

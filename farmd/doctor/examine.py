@@ -144,7 +144,6 @@ def flooding(config: FarmConfig, seconds: float) -> Iterator[Diagnosis]:
 
 
 def _data_path(config: FarmConfig) -> Iterator[Diagnosis]:
-    """Yield diagnoses of the interfaces, the VIPs and NAT, for a node that has a filter."""
     links, failures = _interfaces(config)
     yield from failures
     yield from _guarded("link", lambda: [of_error("link", error) for error in unfiltered.unfiltered(config).values()])
@@ -165,7 +164,6 @@ def _data_path(config: FarmConfig) -> Iterator[Diagnosis]:
 
 
 def _behind_balancer(config: FarmConfig) -> Iterator[Diagnosis]:
-    """Yield diagnoses of the interfaces, the fence and the VIPs, for a node behind a load balancer."""
     yield ok("delivery", "external: a load balancer or router chooses the node, so there is no filter to check")
     links, failures = _interfaces(config)
     yield from failures

@@ -168,7 +168,6 @@ def check_receive_offloads(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
 
 
 def _avoids_native(facts: LinkFacts, wanted: AttachMode) -> bool:
-    """Return whether the attach mode `wanted` rules out native XDP on this interface."""
     return bool(facts.interface.against_native) if wanted is AttachMode.AUTO else wanted is not AttachMode.NATIVE
 
 

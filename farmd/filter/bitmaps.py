@@ -103,6 +103,5 @@ def decode(state: bytes) -> Bitmaps:
 
 
 def _buckets_with_bit(state: bytes, bit: int) -> int:
-    """Return the bitmap of the buckets whose byte in `state` has `bit` set."""
     digits = state[::-1].translate(bytes(ord("1") if value & bit else ord("0") for value in range(256)))
     return int(digits, 2)

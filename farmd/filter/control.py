@@ -277,7 +277,6 @@ class Filter:
         self._loaded.close()
 
     def _replace_attachment(self, made: Attachment) -> None:
-        """Replace the recorded attachment of one interface with the new attachment `made`."""
         self.attachments = tuple(
             made if attachment.ifindex == made.ifindex else attachment for attachment in self.attachments
         )
@@ -362,7 +361,6 @@ def purge(pin_dir: Path) -> None:
 
 
 def _pin_path(pin_dir: Path, name: str) -> Path:
-    """Return the path at which the map or program with the C name `name` is pinned."""
     return pin_dir / (fence.TIE if name == _TIE else name.removeprefix("farm_"))
 
 

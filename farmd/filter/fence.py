@@ -115,7 +115,6 @@ def _remove_unused_qdisc(ifindex: int) -> None:
 
 
 def _tc(*words: str) -> str:
-    """Run the `tc` command with these arguments, and return its output."""
     return programs.run(["tc", *words], 10).checked().strip()
 
 
@@ -135,7 +134,6 @@ def filtered_ifindexes(pin_dir: Path) -> set[int]:
 
 
 def _indices(pin_dir: Path, *prefixes: str) -> set[int]:
-    """Return the interface indices in the names of those pins that begin with one of `prefixes`."""
     names = os.listdir(pin_dir) if pin_dir.is_dir() else []
     return {int(name.split("-")[1]) for name in names if name.startswith(prefixes)}
 
@@ -192,7 +190,6 @@ def take_connections(table: Map, rules: RuleBook, *, keep: bool = False) -> list
     """
 
     def has_rule(connection: ClientConnection) -> bool:
-        """Return whether one of the rules covers the connection's VIP and port."""
         return rules.find(connection.vip, Protocol.TCP, connection.vip_port) is not None
 
     return _take_matching(table, lib.FARM_FENCED_CONNECTION, has_rule, keep=keep)

@@ -101,6 +101,5 @@ class Generations:
         return int.from_bytes(self._active[:4], "little")
 
     def _config_id(self, generation: int) -> ConfigId:
-        """Return the configuration id that is stored in the tables of `generation`."""
         offset = generation * _BYTES + _CONFIG_ID_AT
         return ConfigId(int.from_bytes(self._tables[offset : offset + 8], "little"))

@@ -333,12 +333,10 @@ def capabilities() -> int:
 
 
 def _may_use_bpf() -> bool:
-    """Return whether this process has the capabilities that are needed to attach the filter."""
     return all(capabilities() >> number & 1 for number in _CAPABILITIES)
 
 
 def _load_advice(number: int) -> str:
-    """Return the remedy to show when the kernel refuses to load the filter with the errno `number`."""
     if number == errno.EPERM:
         return "The kernel forbids BPF here (container without CAP_BPF, lockdown?); run farmd on the host itself"
     return "The filter needs Linux 6.1 or newer with CONFIG_DEBUG_INFO_BTF; see `uname -r`"
@@ -368,5 +366,4 @@ def _maps(handle: Any) -> Iterator[tuple[str, Any]]:
 
 
 def _program_fd(handle: Any, name: str) -> int:
-    """Return the file descriptor of the program `name` in the loaded object file `handle`."""
     return int(lib.bpf_program__fd(lib.bpf_object__find_program_by_name(handle, name.encode())))

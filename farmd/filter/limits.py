@@ -78,7 +78,6 @@ class KernelLimits:
 
     @contextmanager
     def _memory(self) -> Iterator[Any]:
-        """Yield the filter's `struct farm_limits`, mapped into this process's memory."""
         with self._limits.memory() as memory, ffi.from_buffer("struct farm_limits *", memory) as kernel:
             yield kernel
 
@@ -89,7 +88,6 @@ def _id_of(limited: LimitedRules) -> int:
 
 
 def _client_data(client: Any) -> LimitedClientData:
-    """Convert the filter's `struct farm_client` to the client's address, open connections and excess attempts."""
     period = time.monotonic_ns() >> (lib.FARM_TICK_SHIFT + lib.FARM_PERIOD_SHIFT)
     word = client.address.to_bytes(8, "little")
     address = IPv6Address(bytes(8) + word if word.startswith(b"\0\0\xff\xff") else word + bytes(8))

@@ -210,7 +210,6 @@ def _attach_in_mode(
 
 
 def _has_link(pin_dir: Path, ifindex: int) -> bool:
-    """Return whether the filter is attached to the interface by a pinned XDP link."""
     return bool(linked_program(link_pin(pin_dir, ifindex), ifindex))
 
 
@@ -223,7 +222,6 @@ def _tc_failure_marker(pin_dir: Path, ifindex: int) -> Path:
 
 
 def _driver(facts: InterfaceFacts) -> str:
-    """Return a name for the interface's driver, for use in messages."""
     return facts.driver or facts.kind or "the driver"
 
 
@@ -256,6 +254,5 @@ def _create_xdp_link(program: Program, facts: InterfaceFacts, mode: AttachMode) 
 
 
 def _xdp_taken_error(facts: InterfaceFacts, number: int) -> FarmError:
-    """Return the error which says that another XDP program, with the id `number`, occupies the interface."""
     mode = xdp_presence(facts.ifindex).mode_keyword(number)
     return XDP_TAKEN.error(interface=facts.name, program=program_name(number), number=number, mode=mode)

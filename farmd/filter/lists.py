@@ -89,6 +89,5 @@ class KernelBlocks:
 
 
 def _split_hosts_and_networks(networks: Set[PackedNetwork]) -> tuple[Set[PackedNetwork], Set[PackedNetwork]]:
-    """Split `networks` into the single addresses and the wider networks."""
     wide = {network for network in networks if network[-1] < 128}
     return networks - wide if wide else networks, wide

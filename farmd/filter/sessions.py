@@ -113,7 +113,6 @@ def _look_up_session(fd: int, key: object, now_ns: int) -> tuple[int, int]:
 
 
 def _session_key(ends: ClientConnection, protocol: Protocol = Protocol.TCP) -> object:
-    """Return the key of the connection `ends` in the filter's sessions map."""
     folded = reduce(xor, struct.unpack("=8H", mapped(ends.vip)))  # as find_session() in ebpf/sessions.h does
     key = ffi.new("struct farm_session_ends *", {"vip": folded, "protocol": PROTOCOL_NUMBER[protocol]})
     ffi.memmove(ffi.addressof(key, "client"), mapped(ends.client), 16)

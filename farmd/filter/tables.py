@@ -127,7 +127,6 @@ def encode(
 
 
 def _fill_vips(table: Any, numbers: Mapping[Address, int]) -> None:
-    """Write the VIPs and their `numbers` into the IPv4 and IPv6 hash tables of `table`."""
     by_word = {ipv4_word(vip): number for vip, number in numbers.items() if vip.version == 4}
     table.ipv4_seed, ipv4_slots = find_hash_layout(by_word, ipv4_home)
     for index, word in ipv4_slots.items():

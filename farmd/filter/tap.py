@@ -153,7 +153,6 @@ class Tap:
         self._memory[_OPEN : _OPEN + 4] = (1).to_bytes(4, "little")
 
     def _stop_sampling(self) -> None:
-        """Switch the filter's sampling off, and close its watch map and sample ring."""
         self._memory[_OPEN : _OPEN + 4] = bytes(4)
         self._before = self.suppressed
         self._memory.close()

@@ -59,7 +59,6 @@ class TapFence:
             self._loaded = None
 
     def _current(self) -> Loaded:
-        """Return the program for the maps that are pinned now, and load it if those are new."""
         with open_pin(Map, self._pin_dir / "planes") as bitmaps, open_pin(Map, self._pin_dir / "lease") as lease:
             pinned = {"farm_planes": bitmaps, "farm_lease": lease}
             if self._loaded and all(self._loaded.maps[name].number() == pinned[name].number() for name in pinned):

@@ -35,7 +35,6 @@ def outline(template: str) -> str:
 
 
 def _field(name: str, spec: str, values: Mapping[str, Any]) -> str:
-    """Return the text for the template's field `name` with the format `spec`, from `values`."""
     if spec.startswith("?"):
         return fill(spec[1:], values) if values.get(name) else ""
     if name not in values:

@@ -75,7 +75,6 @@ class AccessLog:
         self._is_following = False
 
     def _release(self) -> None:
-        """Close the open log file, if there is one, ignoring errors."""
         if self._file is not None:
             with suppress(OSError):
                 self._file.close()

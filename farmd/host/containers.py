@@ -342,7 +342,6 @@ def _layer_files(engine: str, container: Container, owner: ContainerOwner) -> li
 
 
 def _is_mount_point(path: str, container: Container) -> bool:
-    """Return whether something is mounted at `path` inside the running `container`."""
     table = MountTable(Path(f"/proc/{container['State']['Pid']}"))
     return any(entry.path == Path(path) for entry in table.entries)
 

@@ -211,7 +211,6 @@ def give(ids: str, folders: Sequence[str]) -> None:
 
 
 def _links(folder: str) -> Iterator[str]:
-    """Yield the paths of the symbolic links in `folder` and one level below it."""
     with may_be_gone():
         for entry in list(os.scandir(folder)):
             if entry.is_symlink():
@@ -233,7 +232,6 @@ def _is_new(folder: str, chosen: Iterable[str]) -> bool:
 
 
 def _is_on_network(folder: Path) -> bool:
-    """Return whether `folder` is on a network file system."""
     return any(entry.mount.kind in _NETWORK for entry in MountTable().way_to(folder)[-1:])
 
 

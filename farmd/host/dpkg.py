@@ -50,7 +50,6 @@ async def owners(paths: Iterable[str]) -> set[str]:
 
 
 async def _field(packages: Collection[str], field: str) -> dict[str, str]:
-    """Return the value of the dpkg `field` for each of `packages`, by package name."""
     if not packages:
         return {}
     shown = f"--showformat=${{Package}} ${{{field}}}\n"

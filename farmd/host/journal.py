@@ -67,7 +67,6 @@ def _entries(output: str) -> Iterator[dict[str, Any]]:
 
 
 def _line(entry: dict[str, Any]) -> LogLine:
-    """Return the journal's `entry` as a line, whose process is named after its unit."""
     unit = _text(entry.get("_SYSTEMD_UNIT"))
     if not unit.endswith(".service"):  # systemd itself has written it. A service could forge this field.
         unit = _text(entry.get("UNIT"))

@@ -59,7 +59,6 @@ class RestoreWork:
     """The tasks of one restore on this node. Its methods raise FarmError and OSError."""
 
     def __init__(self, folder: Path, job: RestoreJob) -> None:
-        """Prepare the work for `job`, whose own files are in `folder`."""
         self._job = job
         self._log = folder / LOG_FILE
         self._room = real_path(Path(job.room)) / folder.name if job.room else folder.resolve()
@@ -256,7 +255,6 @@ def _opened(directory: Path) -> Iterator[Path]:
 
 
 def _below(folder: Path, path: str) -> Path:
-    """Return the place of the absolute `path` in `folder`."""
     return folder / Path(path).relative_to("/")
 
 
@@ -266,19 +264,16 @@ def _copy(source: Path, target: Path) -> None:
 
 
 def _delete(folder: Path) -> None:
-    """Delete one of the restore's own folders, if it exists."""
     with suppress(FileNotFoundError):
         shutil.rmtree(folder)
 
 
 def _sync(folder: Path) -> None:
-    """Make all files on the file system of `folder` durable."""
     with scoped(os.open(folder, os.O_RDONLY | os.O_DIRECTORY)) as fd:
         libc.call("syncfs", fd)
 
 
 def _size_bytes(folders: Sequence[Path]) -> int:
-    """Return the bytes on disk of all files in `folders`."""
     return datafolders.weigh(list(map(str, folders)), inf)
 
 

@@ -71,7 +71,6 @@ class RoutingDaemonClient:
     """Keeps one connection to the daemon that runs. It blocks: use it in a thread."""
 
     def __init__(self, path: Path | None) -> None:
-        """Create a client for the control socket `path`, or for whichever of `SOCKETS` answers if that is None."""
         self._paths = SOCKETS if path is None else (path,)
         self._line: tuple[RoutingDaemon, socket.socket] | None = None
         self._helped: dict[Path, tuple[int, float, int]] = {}
@@ -172,7 +171,6 @@ def frr_state(ask: Callable[[str], str], vips: Sequence[Address]) -> RoutingStat
     """Return FRR's BGP sessions, and which of `vips` it exports. `ask` returns bgpd's answer to a command."""
 
     def show(what: str) -> dict[str, Any]:
-        """Return the parsed JSON answer to `show bgp WHAT`."""
         parsed: dict[str, Any] = json.loads(ask(f"show bgp {what} json").strip() or "{}")
         return parsed
 
@@ -182,7 +180,6 @@ def frr_state(ask: Callable[[str], str], vips: Sequence[Address]) -> RoutingStat
     down = sorted(name for name, state in states.items() if state != "Established" and "Admin" not in state)
 
     def is_exported(vip: Address) -> bool:
-        """Return whether FRR advertises the host route of `vip` to a neighbour."""
         route = show(f"ipv{vip.version} unicast {vip}/{vip.max_prefixlen}")
         # From FRR 10 on, the neighbours are listed with the best path.
         return any(path.get("advertisedTo") for path in (route, *route.get("paths", ())))
@@ -199,7 +196,6 @@ def bird_state(ask: Callable[[str], str], vips: Sequence[Address]) -> RoutingSta
     down = sorted(name for name, row in sessions.items() if name not in established and row[3] != "down")
 
     def is_exported(vip: Address) -> bool:
-        """Return whether BIRD exports the host route of `vip` in an established session."""
         prefix = f"{vip}/{vip.max_prefixlen}"
         answers = (ask(f"show route {prefix} export '{name}'") for name in established)
         return any(re.search(rf"^(1007-| ){re.escape(prefix)} ", answer, re.MULTILINE) for answer in answers)

@@ -442,7 +442,6 @@ async def stop_and_forget(pattern: str, timeout_s: float) -> None:
 
 
 def _drop_in(unit: str) -> Path:
-    """Return the path of farmd's runtime drop-in for the service `unit`."""
     return _RUNTIME / f"{unit.removesuffix('.service')}.service.d" / "farmd.conf"
 
 
@@ -566,7 +565,6 @@ def _span_s(text: str) -> float:
 
 
 def _signal_name(number: int) -> str:
-    """Return the name of the signal `number`, such as SIGKILL."""
     try:
         return signal.Signals(number).name
     except ValueError:

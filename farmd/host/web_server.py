@@ -80,7 +80,6 @@ def outline_of(ready: str, pid: int) -> WebOutline:
 
 
 def _environment_of(pid: int) -> dict[str, str]:
-    """Return the environment variables of the process `pid`."""
     settings = Path(f"/proc/{pid}/environ").read_text(errors="replace").split("\0")
     return dict(setting.partition("=")[::2] for setting in settings if setting)
 

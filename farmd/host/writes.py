@@ -251,7 +251,6 @@ def _settled(file: int, scope: WriteScope) -> list[WrittenFile]:
 
 
 def _group_of(pid: int) -> str:
-    """Return the control group of the process `pid`, or "" if it has ended."""
     try:
         return cgroups.group_of(pid)
     except (OSError, IndexError):

@@ -130,7 +130,6 @@ class UpdatedMirror:
 
 
 def _print_notice(text: str) -> None:
-    """Print `text` to standard error, prefixed with "farmd:"."""
     sys.stderr.write(f"farmd: {text}\n")
 
 

@@ -70,7 +70,6 @@ def _deb(data: bytes) -> tuple[str, Package]:
 
 
 def _rpm(data: bytes) -> tuple[str, Package]:
-    """Return the package name and description of the .rpm file `data`."""
     header = rpm.header_of(data)
     (name,), (version,), (architecture,) = map(header.texts, (rpm.Tag.NAME, rpm.Tag.VERSION, rpm.Tag.ARCH))
     return name, Package(Kind.RPM, architecture, version, hashlib.sha256(header.data).hexdigest())

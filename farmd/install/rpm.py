@@ -139,7 +139,6 @@ def _member(name: str, inode: int, mode: int, data: bytes) -> bytes:
 
 
 def _padded(data: bytes, multiple: int) -> bytes:
-    """Return `data` padded with zeros to a length that is divisible by `multiple`."""
     return data + bytes(-len(data) % multiple)
 
 

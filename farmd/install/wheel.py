@@ -139,12 +139,10 @@ def _check_may_change(step_with_package: str) -> None:
 
 
 def _has_systemd() -> bool:
-    """Return whether this server was booted with systemd."""
     return Path("/run/systemd/system").is_dir()
 
 
 def _is_installed_copy() -> bool:
-    """Return whether the running farmd is the installed copy in `layout.HOME`."""
     return _FARMD.resolve().is_relative_to(layout.HOME)
 
 

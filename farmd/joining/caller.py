@@ -69,16 +69,13 @@ class RemoteServer(Client):
     def _exchange(
         self, method: str, target: str, headers: Mapping[str, str], payload: bytes, within_s: float
     ) -> tuple[int, bytes]:
-        """Send one HTTPS request to the remote farm-web, and return the status and body of its answer."""
         answer, body = HttpEndpoint(self._address, PORT, within_s, self._tls).request(method, target, headers, payload)
         return answer.status, body
 
     def _timeout_error(self, method: str) -> FarmError:
-        """Return the error for a call that the remote server did not answer in time."""
         return JOIN_TIMED_OUT.error(address=self._address, within_s=self.timeout_s)
 
     def _unreachable_error(self, error: OSError) -> FarmError:
-        """Return the error for a connection to the remote server that failed with `error`."""
         return unreachable(self._address, error)
 
 

@@ -156,7 +156,6 @@ def is_good(certificate_pem: str, authority_pem: str, address: str) -> bool:
 
 
 def _load_private_key(pem: str) -> EllipticCurvePrivateKey:
-    """Load an elliptic curve private key from `pem`."""
     from cryptography.hazmat.primitives.asymmetric import ec
     from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
@@ -166,21 +165,18 @@ def _load_private_key(pem: str) -> EllipticCurvePrivateKey:
 
 
 def _public_der(key: EllipticCurvePrivateKey) -> bytes:
-    """Return the public half of `key`, encoded as DER."""
     from cryptography.hazmat.primitives import serialization as form
 
     return key.public_key().public_bytes(form.Encoding.DER, form.PublicFormat.SubjectPublicKeyInfo)
 
 
 def _pem(key: EllipticCurvePrivateKey) -> str:
-    """Serialize the private `key` as unencrypted PEM."""
     from cryptography.hazmat.primitives import serialization as form
 
     return key.private_bytes(form.Encoding.PEM, form.PrivateFormat.PKCS8, form.NoEncryption()).decode()
 
 
 def _certificate_pem(made: Certificate) -> str:
-    """Serialize the certificate `made` as PEM."""
     from cryptography.hazmat.primitives.serialization import Encoding
 
     return made.public_bytes(Encoding.PEM).decode()

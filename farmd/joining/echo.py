@@ -51,7 +51,6 @@ def repeating(step: Callable[[], None]) -> Iterator[None]:
     ended = threading.Event()
 
     def work() -> None:
-        """Call `step` until the block has ended."""
         while not ended.is_set():
             step()
 

@@ -202,7 +202,6 @@ def _with_profile(text: str) -> str:
 
 
 def _members(text: str) -> dict[str, dict[str, Any]]:
-    """Return the `[[member]]` tables of the farm.toml `text`, by name."""
     return {member.get("name"): member for member in values_of(text).get("member", ())}
 
 
@@ -215,6 +214,5 @@ def _member_path(text: str, name: str) -> Path:
 
 
 def _table(member: NewMember) -> dict[str, object]:
-    """Return the values of the `[[member]]` table for `member`."""
     role = {"role": "witness"} if member.is_witness else {}
     return {"name": member.name, "number": member.number, **role, "addresses": [member.address]}

@@ -222,7 +222,6 @@ def own_addresses() -> list[Address]:
 
 
 def _interfaces() -> list[IPv4Interface | IPv6Interface]:
-    """Return all IP addresses of this server, each with its network."""
     with refusals("network addresses"):
         return [address for address, _ in with_networks()]
 

@@ -178,7 +178,6 @@ def slow_node(story: DemoRun, node: str) -> None:
         return problem is not None
 
     def show_visitors() -> None:
-        """Print which nodes serve the next second's visitors, and their longest wait."""
         views = crowd.next_views(_VISITORS_PER_SECOND)
         served = ", ".join(f"{name} {sum(view.text == name for view in views)}" for name in story.nodes)
         longest_ms = max((view.took_s for view in views), default=0) * 1000
@@ -347,7 +346,6 @@ def crawler(story: DemoRun) -> None:
         return False
 
     def wait_ms() -> int:
-        """Return the median wait of the next ordinary visitors, in milliseconds."""
         return round(1000 * median(view.took_s for view in crowd.next_views(_BYSTANDERS_PER_SECOND // 2)))
 
     with site.crowd(_BYSTANDERS_PER_SECOND) as crowd:

@@ -135,7 +135,6 @@ class ChromiumTab:
         return str(_PROTOCOL.findall(self._read_log())[-1])
 
     def _read_log(self) -> str:
-        """Return all that Chromium has logged so far."""
         return self._log.read_text(errors="replace")
 
     def _wait_open(self, process: subprocess.Popen[bytes]) -> None:
@@ -153,7 +152,6 @@ class ChromiumTab:
 
 
 def _kill_group(process: subprocess.Popen[bytes]) -> None:
-    """Kill the process group of `process`, and wait for the process."""
     with suppress(ProcessLookupError):
         os.killpg(process.pid, signal.SIGKILL)
     process.wait()

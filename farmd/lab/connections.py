@@ -190,7 +190,6 @@ class Connections:
         self._spawn(self._watch())
 
     async def _close_all(self) -> None:
-        """Cancel all tasks, and abort all connections."""
         self._closing = True
         for task in self._tasks:
             task.cancel()
@@ -254,13 +253,11 @@ class Connections:
         self._spawn(self._reopen(client.place))
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        """Run the coroutine `work` as a task that `close` will cancel."""
         task = self._loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
     def _run(self, work: Coroutine[Any, Any, T]) -> T:
-        """Run the coroutine `work` in the loop's thread, and wait for its result."""
         return asyncio.run_coroutine_threadsafe(work, self._loop).result()
 
 
@@ -322,17 +319,14 @@ class _Client(asyncio.Protocol):
             self._transport.abort()
 
     def _send_request(self) -> None:
-        """Send the next HTTP request, if the connection is still open."""
         if self._transport is not None and not self._transport.is_closing():
             self._asked_at = time.monotonic()
             self._transport.write(b"GET / HTTP/1.1\r\nHost: farm\r\n\r\n")
 
 
 def _bound(host: Host, clients: Sequence[Address]) -> list[socket.socket]:
-    """Return a non-blocking TCP socket in the namespace of `host` for each address in `clients`, bound to it."""
 
     def bind(client: Address) -> socket.socket:
-        """Return a new non-blocking TCP socket that is bound to `client`."""
         connection = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
         connection.setblocking(False)
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

@@ -65,6 +65,5 @@ def make_login(lab: Lab) -> str:
 
 
 def _listens(host: Host) -> bool:
-    """Return whether farm-web on `host` accepts connections."""
     with netns.in_namespace(host.namespace, socket.socket) as caller:
         return caller.connect_ex((relay.LOOPBACK, API_PORT)) == 0

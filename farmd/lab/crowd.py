@@ -180,7 +180,6 @@ class PlannedCrowd:
                 line.close()
 
     async def _pause(self, seconds: float) -> None:
-        """Sleep for `seconds`, or less if the crowd is closed meanwhile."""
         end_s = time.monotonic() + seconds
         while True:
             await asyncio.sleep(min(end_s - time.monotonic(), 10 * _POLL_S))
@@ -242,7 +241,6 @@ class PlannedCrowd:
             await self._pause(min(_REOPEN_S, end_s - time.monotonic()))
 
     async def _close_at(self, end_s: float, line: _Line) -> None:
-        """Close `line` at the monotonic time `end_s`, or earlier if the crowd ends."""
         await self._pause(end_s - time.monotonic())
         line.close()
 
@@ -370,7 +368,6 @@ class Crawler(PlannedCrowd):
 
 
 def _encode(request: SiteRequest, connection: str) -> bytes:
-    """Return the HTTP/1.1 bytes of `request`, with `connection` as its `Connection` header."""
     headers = f"Host: {SITE_NAME}\r\nConnection: {connection}\r\n"
     if request.kind is RequestKind.FORM:
         headers += f"Content-Type: application/x-www-form-urlencoded\r\nContent-Length: {len(_ORDER)}\r\n"
@@ -381,7 +378,6 @@ def _encode(request: SiteRequest, connection: str) -> bytes:
 
 
 async def _read_body(reader: asyncio.StreamReader, headers: dict[str, str]) -> str:
-    """Read the body of an answer with these `headers`, and return it as stripped text."""
     length = headers.get("content-length")
     body = await (reader.read() if length is None else reader.readexactly(int(length)))
     return body.decode(errors="replace").strip()

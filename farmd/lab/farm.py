@@ -54,7 +54,6 @@ class Farm:
             self.lab.api(host.name).reload()
 
         def serves(node: str) -> bool:
-            """Return whether `node` owns buckets of the module, and reports it as serving."""
             return bool(self.buckets(node, group=name).get(node) and self.lab.api(node).module(name).data["serving"])
 
         self.wait(f"all serve {name}", lambda: all(serves(host.name) for host in plan.serving), seconds=120)
@@ -137,12 +136,10 @@ class Farm:
 
 
 def _buckets(status: FarmStatus, group: str) -> dict[str, int]:
-    """Return how many buckets of `group` each node has in `status`."""
     return {node: share["buckets"] for node, share in _shares(status, group).items()}
 
 
 def _shares(status: FarmStatus, group: str) -> dict[str, GroupShare]:
-    """Return each node's share of `group` in `status`, by node name."""
     return {
         member["name"]: share for member in status["members"] for share in member["groups"] if share["group"] == group
     }

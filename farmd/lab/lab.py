@@ -359,7 +359,6 @@ class Lab:
         (plan.directory / "whole").touch()
 
     def _connect(self, hosts: Sequence[Host]) -> None:
-        """Create the namespaces of `hosts`, with their cables to the switch and their addresses."""
         plan = self.plan
         for host in hosts:
             netns.tool(["ip", "netns", "add", host.namespace], subject=host.namespace)
@@ -383,7 +382,6 @@ class Lab:
                 netns.in_namespace(host.namespace, partial(ethtool.switch, link.device, ethtool.TX_CHECKSUM, False))
 
     def _make_servers(self, hosts: Sequence[Host], progress: Callable[[str], None]) -> None:
-        """Give each of `hosts` a disk with Debian, its network setup and the lab's nginx site."""
         from farmd.lab import serverdisk
 
         with ThreadPoolExecutor() as pool:  # Copying a disk takes seconds.
@@ -402,7 +400,6 @@ class Lab:
             copy.result()
 
     def _write_files(self) -> None:
-        """Write each member's farm.toml, keys and nginx files into its folder."""
         from farmd.joining import founding  # Slow to import, and only `up` needs it.
         from farmd.revisions.files import ClusterFiles
 
@@ -444,28 +441,24 @@ class Lab:
             netns.start_detached(host.namespace, argv, log=home / "web.log")
 
     def _start_daemon(self, host: Host, progress: Callable[[str], None]) -> None:
-        """Start farmd in the namespace of `host`."""
         progress(f"farmd on {host.name}")
         home = self.plan.home(host)
         argv = [sys.executable, "-P", "-m", "farmd.daemon", "--config", str(home / "farm.toml")]
         netns.start_detached(host.namespace, argv, log=home / "farmd.log", environment=isolation.environment(home))
 
     def _start_pool(self, host: Host) -> None:
-        """Start the worker-pool application on `host`, with a new certificate."""
         home = self.plan.home(host)
         replace_file(home / pool.CERTIFICATE, pool.new_certificate(str(VIP)).encode(), mode=0o600)
         argv = [sys.executable, "-P", "-m", "farmd.lab.pool", host.name, str(home), str(POOL_PORT), str(POOL_TLS_PORT)]
         netns.start_detached(host.namespace, argv, log=home / "pool.log")
 
     def _start_balancer(self, host: Host) -> None:
-        """Start HAProxy on `host`, unless it runs."""
         home = self.plan.home(host)
         if ProcessRole.HAPROXY not in {process.part for process in netns.processes(host.namespace)}:
             argv = ["haproxy", "-db", "-f", str(home / "haproxy.cfg")]
             netns.start_detached(host.namespace, argv, log=home / "haproxy.log")
 
     def _remove(self) -> None:
-        """Kill the lab's processes, and delete its pins, namespaces, mirrors and files."""
         namespaces = [name for name in netns.namespaces() if self.plan.owns_namespace(name)]
         for namespace in namespaces:
             kill_server(namespace)
@@ -492,7 +485,6 @@ class Lab:
         return host
 
     def _link(self, name: str, network: int, *, up: bool) -> None:
-        """Plug in (`up`) or pull the cable of the host `name` to `network`."""
         host = self.plan.host(name)
         if not 0 <= network < len(host.links):
             raise HOST_WITHOUT_LINK.error(host=host.name, network=network, links=len(host.links))
@@ -533,7 +525,6 @@ def _stream(host: Host) -> str:
 
 
 def _state_file(plan: LabPlan) -> Path:
-    """Return the path of the file in which the lab stores its plan."""
     return plan.directory / "lab.json"
 
 
@@ -544,7 +535,6 @@ def _write_plan(plan: LabPlan) -> None:
 
 
 def _read_plan(like: LabPlan) -> LabPlan | None:
-    """Return the stored plan of the lab that has the name and folder of `like`, or None if there is none."""
     try:
         fields = json.loads(_state_file(like).read_text())
         kinds = {"profile": Profile, "delivery": Delivery, "attach_mode": AttachMode, "routing": Routing}

@@ -230,7 +230,6 @@ def _set_namespace(namespace: str) -> None:
 
 
 def _pids() -> list[int]:
-    """Return the ids of all processes of this machine, ascending."""
     return sorted(int(name) for name in os.listdir("/proc") if name.isdigit())
 
 

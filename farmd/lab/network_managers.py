@@ -67,7 +67,6 @@ def networkd_files(host: Host) -> dict[str, str]:
 
 
 def _keyfile(link: Cable) -> str:
-    """Return NetworkManager's connection file for the addresses and gateway of `link`."""
     sections = {4: "method=disabled", 6: "method=link-local"}
     for address in link.addresses:
         gateway = f",{GATEWAY}" if GATEWAY in address.network else ""
@@ -77,7 +76,6 @@ def _keyfile(link: Cable) -> str:
 
 
 def _stanzas(link: Cable) -> str:
-    """Return ifupdown's stanzas for the addresses and gateway of `link`."""
     text = f"auto {link.device}\n"
     for address in link.addresses:
         text += f"iface {link.device} {'inet' if address.version == 4 else 'inet6'} static\n    address {address}\n"

@@ -142,7 +142,6 @@ class Observer:
                 self._drain(by_number[number])
 
     def _drain(self, capture: socket.socket) -> None:
-        """Process up to 256 frames that wait on the socket `capture`."""
         for _ in range(_BURST):
             try:
                 frame, extra, _, address = capture.recvmsg(256, 64)

@@ -201,7 +201,6 @@ class WorkerPool:
     async def _hold_websocket(
         self, asked: _PoolRequest, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        """Accept a WebSocket, send the node's name, and ping the client until it closes."""
         every_s = float(asked.query.get("every_s", HEARTBEAT_S))
         key = asked.headers.get("sec-websocket-key", "") + _WEBSOCKET_GUID
         accept = base64.b64encode(hashlib.sha1(key.encode(), usedforsecurity=False).digest()).decode()
@@ -209,7 +208,6 @@ class WorkerPool:
         writer.write(self._head(HTTPStatus.SWITCHING_PROTOCOLS, headers) + frame(Opcode.TEXT, self._name.encode()))
 
         async def ping() -> None:
-            """Send a ping every `every_s`, until cancelled."""
             while True:
                 await asyncio.sleep(every_s)
                 writer.write(frame(Opcode.PING))
@@ -234,7 +232,6 @@ class WorkerPool:
             await asyncio.sleep(every_s)
 
     def _head(self, status: HTTPStatus, headers: dict[str, str]) -> bytes:
-        """Return the head of an HTTP answer with `status` and `headers`, which also names node and release."""
         headers = headers | {"Farm-Node": self._name, "Farm-Release": self._release, "Cache-Control": "no-store"}
         lines = [f"HTTP/1.1 {status} {status.phrase}", *(f"{name}: {value}" for name, value in headers.items())]
         return ("\r\n".join(lines) + "\r\n\r\n").encode()

@@ -24,7 +24,6 @@ def _copy(source: socket.socket, target: socket.socket) -> None:
 
 
 def _pass_on(outer: socket.socket, namespace: str, port: int) -> None:
-    """Relay the connection `outer`, in both directions, to `port` on the loopback of `namespace`."""
     # By the node's own loopback, so that no pulled cable is in the way.
     with outer, suppress(OSError), netns.in_namespace(namespace, socket.socket) as inner:
         inner.connect((LOOPBACK, port))
@@ -35,7 +34,6 @@ def _pass_on(outer: socket.socket, namespace: str, port: int) -> None:
 
 
 def _serve(listener: socket.socket, namespace: str, port: int) -> None:
-    """Accept connections on `listener` forever, and relay each to `port` in `namespace`, in a thread."""
     while True:
         outer, _ = listener.accept()
         Thread(target=_pass_on, args=(outer, namespace, port)).start()

@@ -294,7 +294,6 @@ def link_command(link: Cable, *, up: bool) -> str:
 
 
 def _member(member: Host) -> list[str]:
-    """Return the lines of the `[[member]]` table of `member` in farm.toml."""
     addresses = ", ".join(_quote(str(link.addresses[0].ip)) for link in member.links)
     lines = [
         "",
@@ -309,5 +308,4 @@ def _member(member: Host) -> list[str]:
 
 
 def _quote(text: str) -> str:
-    """Return `text` as a quoted TOML string."""
     return json.dumps(text)

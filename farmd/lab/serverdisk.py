@@ -117,7 +117,6 @@ def _digest(*parts: str) -> str:
 
 
 def _build(debian: int, scratch: Path) -> Path:
-    """Build a base disk image of the release `debian` in `scratch` with mmdebstrap, and return its path."""
     root, image = scratch / "root", scratch / "disk.img"
     options = [f"--dpkgopt=path-exclude={path}" for path in _SMALLER]
     options += [f"--dpkgopt={_QUICK}", '--aptopt=Acquire::Languages "none"']
@@ -134,7 +133,6 @@ def _build(debian: int, scratch: Path) -> Path:
 
 
 def _add(base: Path, packages: Sequence[str], scratch: Path) -> Path:
-    """Copy the disk image `base` into `scratch`, install `packages` on the copy, and return its path."""
     image = scratch / "disk.img"
     copy(base, image)
     change(image, _ADD, packages)

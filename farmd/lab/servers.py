@@ -309,5 +309,4 @@ def _first_process(namespace: str) -> int | None:
 
 
 def _cgroup(namespace: str) -> str:
-    """Return the name of the control group for the server in `namespace`."""
     return f"farmd-lab-{namespace}"

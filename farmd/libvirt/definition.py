@@ -65,7 +65,6 @@ class GuestDefinition:
             write_value(DefinitionRecord(self._domain.name, _checksum(text), _checksum(text)), _record_file(self._name))
 
     def _define(self, *, is_copy: bool) -> None:
-        """Give libvirt the definition in the guest's folder, and record that."""
         text = self._file.read_text()
         virsh.virsh("define", "/dev/stdin", text=text)
         local = self._domain.definition(with_secrets=True)
@@ -73,7 +72,6 @@ class GuestDefinition:
         write_value(record, _record_file(self._name))
 
     def _record(self) -> DefinitionRecord:
-        """Return this node's record, or an empty one."""
         return load_record(self._name) or DefinitionRecord(self._domain.name)
 
 
@@ -103,10 +101,8 @@ def forget(name: str) -> None:
 
 
 def _record_file(name: str) -> Path:
-    """Return the file with the record of the module `name`."""
     return RECORDS / f"{name}.json"
 
 
 def _checksum(text: str) -> str:
-    """Return the checksum of a definition."""
     return hashlib.sha256(text.encode()).hexdigest()

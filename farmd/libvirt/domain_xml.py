@@ -228,7 +228,6 @@ class DomainXml:
 
 
 def _disk_obstacles(disk: GuestDisk) -> Iterator[GuestObstacle]:
-    """Yield why a mirror cannot protect `disk`."""
     about = f"its disk {disk.target}"
     if disk.has_medium and not disk.path:
         step = "Name the file of a pool's volume by its path. Convert any other disk with `qemu-img convert`"

@@ -92,7 +92,6 @@ def room_obstacles(folder: str, needed_bytes: int) -> list[GuestObstacle]:
 
 
 def _lacks(guest: DomainXml, own_paths: Sequence[str]) -> Iterator[GuestObstacle]:
-    """Yield the files, networks and network filters that `guest` uses, and that this node lacks."""
     for path in guest.read_paths():
         if not (os.path.exists(path) or any(map(PurePath(path).is_relative_to, own_paths))):
             yield GuestObstacle(cause=f"it lacks {path}", step="Install or copy that file there, or eject the medium")
@@ -110,7 +109,6 @@ def _lacks(guest: DomainXml, own_paths: Sequence[str]) -> Iterator[GuestObstacle
 
 
 def _processor_obstacles(guest: DomainXml, processor: str) -> Iterator[GuestObstacle]:
-    """Yield an obstacle unless this node can give `guest` the `processor`."""
     words = ["hypervisor-cpu-compare", "/dev/stdin", "--error", *_machine_options(guest)]
     if processor and (end := virsh.attempt(*words, text=processor)).status:
         step = (
@@ -132,7 +130,6 @@ def _memory_obstacles(guests: Sequence[DomainXml], neighbours: Iterable[str]) ->
 
 
 def _machine_options(guest: DomainXml) -> list[str]:
-    """Return virsh's options for the kind of machine that `guest` is."""
     words = [f"--virttype={guest.root.get('type')}"]
     for attribute in ("arch", "machine"):
         words += [f"--{attribute}={value}" for value in guest.values("os/type", attribute)]
@@ -140,5 +137,4 @@ def _machine_options(guest: DomainXml) -> list[str]:
 
 
 def _distinct(obstacles: Iterable[GuestObstacle]) -> list[GuestObstacle]:
-    """Return `obstacles` without repeats."""
     return list({obstacle["cause"]: obstacle for obstacle in obstacles}.values())

@@ -222,7 +222,6 @@ class GuestRunner:
         self._write_state(replace(self._state, progress=progress))
 
     def _write_state(self, state: GuestState) -> None:
-        """Write `state` for farmd, if it is new."""
         if state != self._state:
             self._state = state
             node_files.write_value(state, node_files.state_file(self._name))

@@ -73,7 +73,6 @@ class FarmCollector:
         return self._totals
 
     def _events(self, after: int) -> Sequence[EventData]:
-        """Return the next page of farmd's events with an id above `after`."""
         return self._client.events(after, _PAGE).data["events"]
 
     def _measured(self, readings: list[Reading], collector: str, read: Callable[[], _T]) -> _T | None:

@@ -108,7 +108,6 @@ def families(snapshot: Scrape, facts: ExporterFacts) -> Iterator[Metric]:
 
 
 def _all_samples(snapshot: Scrape, facts: ExporterFacts) -> Samples:
-    """Yield the samples of all gauges and counters that `snapshot` has data for."""
     status = snapshot.status
     yield "farm_up", (facts.role,), status is not None and _does_its_part(status, facts.role)
     yield "farm_build_info", (facts.version, facts.python), 1
@@ -182,7 +181,6 @@ def _cause_labels(causes: Sequence[ProblemCause]) -> Iterator[tuple[str, ...]]:
 
 @cache
 def _pages() -> dict[str, str]:
-    """Return the paths of the manual's pages without suffix, by topic."""
     return {topic: str(page.relative_to(manual()).with_suffix("")) for topic, page in topics(manual()).items()}
 
 
@@ -284,7 +282,6 @@ def _applications(status: FarmStatus) -> Samples:
 
 
 def _event_samples(counts: Counter[str]) -> Samples:
-    """Yield the samples of the counters that are made from events, given the `counts` by event type."""
     yield "farm_views_started_total", (), counts[EventType.VIEW_STARTED]
     for reason, kind in CHANGES.items():
         yield "farm_membership_changes_total", (reason,), counts[kind]

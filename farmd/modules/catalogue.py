@@ -192,7 +192,6 @@ def without_template(units: Sequence[str]) -> list[str]:
 
 
 def _matches_unit(entry: ReadyModule, unit: str) -> bool:
-    """Return whether `unit` matches one of the unit patterns of the template `entry`."""
     return any(fnmatch(unit, pattern) for pattern in entry.units)
 
 
@@ -357,7 +356,6 @@ def _resolve_state_link(path: str, state: systemd.UnitState) -> str:
 
 
 def _listening(state: systemd.UnitState) -> list[Listener]:
-    """Return the listening TCP sockets of the unit in `state`."""
     groups = paths_by_id(filter(None, (state.cgroup, *_child_cgroups(state.main_pid))))
     return [listener for listener in listeners(Protocol.TCP) if listener.cgroup in groups]
 
@@ -600,7 +598,6 @@ async def _resolve_wrapper_unit(unit: str, state: systemd.UnitState) -> tuple[st
 
 
 def _protocol_check(vip: Address, port: str, speaks: str) -> str:
-    """Return the TOML lines of a TCP check that speaks the protocol `speaks` to `vip` at `port`."""
     return f'tcp = "{at_port(vip, port.partition("/")[0])}"\nspeaks = "{speaks}"'
 
 
@@ -648,7 +645,6 @@ async def _dns_check(vip: Address, notes: list[str]) -> str:
 def _render_module_toml(
     entry: ReadyModule, unit: str, vip: Address, ports: Sequence[str], checks: Sequence[str], pair: Sequence[str]
 ) -> str:
-    """Return the text of `module.toml` for `unit`, with its VIP, rules, checks and the mirror lines `pair`."""
     lines = [f"# {entry.title}"]
     if entry.mode != "farm":
         lines.append(f'mode = "{entry.mode}"')
@@ -668,10 +664,8 @@ def _render_module_toml(
 
 
 def _read_template(path: Path) -> ReadyModule:
-    """Load a module template from its TOML file."""
     return ReadyModule(name=path.stem, **_with_tuples(tables(read_text(path), path)))
 
 
 def _with_tuples(data: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a copy of `data` whose list values are tuples."""
     return {key: tuple(value) if isinstance(value, list) else value for key, value in data.items()}

@@ -112,5 +112,4 @@ def _is_inside(path: str, folders: Iterable[str]) -> bool:
 
 
 def _overlaps(path: str, folders: Sequence[str]) -> bool:
-    """Return whether `path` lies in one of `folders`, or contains one of them."""
     return _is_inside(path, folders) or any(_is_inside(folder, [path]) for folder in folders)

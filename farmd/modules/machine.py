@@ -85,7 +85,6 @@ def _stop_transition(source: ModuleState, target: ModuleState, action: str, *sto
 
 
 def _scripts(*names: str) -> tuple[ScriptCall, ...]:
-    """Return an unforced `ScriptCall` for each of the script `names`."""
     return tuple(ScriptCall(name) for name in names)
 
 
@@ -513,7 +512,6 @@ class ModuleMachine:
         return [] if due is ModuleAction.NONE else self._begin_transition(ModuleState.STOP, "stopstart")
 
     def _begin_transition(self, target: ModuleState, action: str) -> list[ModuleCommand]:
-        """Begin the transition to the state `target` for `action`, and return the command that runs its scripts."""
         self.busy = _TABLE[self.state, target, action]
         self.readiness = Readiness.TRANSIENT
         return [RunScripts(self.busy)]

@@ -142,7 +142,6 @@ class ScriptRunner:
     def _spawn(
         self, argv: Sequence[str], log: Path, environment: Mapping[str, str], folder: Path
     ) -> subprocess.Popen[bytes]:
-        """Start `argv` in a session of its own, with its output appended to the file `log`."""
         # The output goes into the file without us: a restart of farmd must not break a running application's pipe.
         with log.open("ab") as output:
             return subprocess.Popen(
@@ -190,7 +189,6 @@ class ScriptRunner:
         return log
 
     def _every_log(self) -> list[Path]:
-        """Return the paths of the module's script logs, oldest first."""
         return sorted(self.logs.glob("userlog_*.ulog"))
 
 

@@ -77,7 +77,6 @@ class StandbyScripts:
             self._starting.cancel()
 
     async def _run(self, script: str, arguments: Sequence[str]) -> None:
-        """Run a standby `script` if the module has it, and emit an event if it fails."""
         if not self._scripts.has(script):
             return
         try:

@@ -737,7 +737,6 @@ class ModuleSupervisor:
         return {"needs": down} if checks else {}
 
     def _due_actions(self) -> Due:
-        """Return the actions that the failover rules call for, given the checks' latest results."""
         return decide(self._rules, {**self.checks.states_for_rules(), **self._far}, self.checks.last_messages())
 
     def _evaluate_rules(self, *, has_turn: bool = False) -> None:

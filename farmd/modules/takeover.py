@@ -533,7 +533,6 @@ class TakeoverMachine:
         return SILENT_PATIENCE_S
 
     def _wait(self, wait_reason: WaitReason) -> None:
-        """Enter the state WAIT, and record `wait_reason` as its cause."""
         self.state, self.why, self._remedy = PairState.WAIT, wait_reason.why, wait_reason.remedy
 
     def _command_mirror(self, verb: MirrorVerb) -> DirectMirror:

@@ -135,7 +135,6 @@ class TimerQuorum:
     """
 
     def __init__(self, me: str, nodes: Collection[str]) -> None:
-        """Prepare for the node `me` among all `nodes`, including witnesses."""
         self._me = me
         self._majority = len(nodes) // 2 + 1
         self.members: Set[str] = frozenset()
@@ -190,7 +189,6 @@ class TimerQuorum:
         return len(nodes) >= self._majority or was_present
 
     def _absent_s(self, node: str) -> float:
-        """Return for how long `node` has been out of the view."""
         return self._now_s - self._absent_since_s.get(node, self._now_s)
 
 
@@ -198,7 +196,6 @@ class TimerMachine:
     """One timer on one node. The shell stores `memory` before it tells another node of it, or starts the job."""
 
     def __init__(self, me: str, boot: str, memory: TimerMemory) -> None:
-        """Resume from the stored `memory` on the node `me`, whose present boot has the id `boot`."""
         self._me = me
         self._boot = boot
         self.memory = memory
@@ -317,7 +314,6 @@ class TimerMachine:
         return TimerFault(RunState.MISSED, due.first_s, self._me, "it could not begin in time") if is_late else None
 
     def _update_own(self, run: TimerRun) -> None:
-        """Record the new state of this node's own `run`."""
         self.memory = replace(self.memory, own=run if run.is_open else None, boot=self._boot)
         self.merge(run)
 

@@ -217,6 +217,5 @@ def error_about(record: OperationRecord, general: FindingKind) -> FarmError:
 
 
 def _values(record: OperationRecord) -> dict[str, str]:
-    """Return the values for the sentence of a finding about the operation `record`."""
     names = {"what": record.what, "by": record.by, "command": record.command, "node": record.leader}
     return names | {"turn": record.node, "step": record.step}

@@ -139,7 +139,6 @@ def wait_in_force(cluster: Clients, made: int) -> Steps[Mapping[str, Any]]:
     """
 
     def why() -> str:
-        """Return the hint for the waiting message if this node has no quorum, else ""."""
         no_quorum = ": this node has no majority of the voters; `farmctl status` says what to do"
         return no_quorum if _remedy_for_quorum(cluster) else ""
 

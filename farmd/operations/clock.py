@@ -29,7 +29,6 @@ def in_thread(call: Callable[[], T]) -> tuple[Thread, Future[T]]:
     result: Future[T] = Future()
 
     def work() -> None:
-        """Run the call, and store its result or exception in the future."""
         try:
             result.set_result(call())
         except BaseException as error:
@@ -47,7 +46,6 @@ def repeat(call: Callable[[], object], every_s: float) -> Callable[[], None]:
     ended = threading.Event()
 
     def work() -> None:
-        """Repeat the call until the end."""
         while not ended.wait(every_s):
             with suppress(FarmError):
                 call()

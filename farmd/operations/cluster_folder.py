@@ -124,7 +124,6 @@ def stage_folder(folder: Path, now: InForce, staging: Path, plan: PlanModule, *,
     remarks: list[str] = []
 
     def warn(finding: Finding) -> None:
-        """Add `finding` and its remedy to the remarks."""
         remarks.append(printable(f"{finding.text}. {finding.remedy}."))
 
     text, written = now.files.farm_toml, None

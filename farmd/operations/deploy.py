@@ -302,7 +302,6 @@ class _Rollout:
         """
 
         def judge() -> CanaryData:
-            """Fetch the canary node's verdict on its own requests."""
             return self._leases.ask(node, lambda client: client.canary(self._leases.ident)).data
 
         percent, seconds = self._order.canary_percent, self._order.canary_seconds

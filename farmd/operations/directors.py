@@ -54,7 +54,6 @@ def _switch_directors(survey: VipSurvey, verb: str, command: str, is_done: Calla
 
 
 def _run_shell(command: str) -> str:
-    """Run the shell `command`, and return why it has failed, or ""."""
     try:
         return programs.run(["/bin/sh", "-c", command], _COMMAND_S).failure
     except OSError as error:

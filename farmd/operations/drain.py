@@ -109,7 +109,6 @@ def drain_node(
     yield from answered("drain", answer)
 
     def has_begun() -> bool:
-        """Return whether farmd reports the node as draining or drained."""
         return (now := _fetch_drain_progress(client, node)) is not None and now.state in (
             MemberState.DRAINING,
             MemberState.DRAINED,
@@ -186,7 +185,6 @@ def _require_drain_continues(now: DrainProgress, *, has_begun: bool) -> None:
 
 
 def _drain_timeout_error(node: str, last: DrainProgress | None, limit_s: float) -> FarmError:
-    """Return the error for a drain of `node` that has not ended within `limit_s`."""
     left = None if last is None else last.connections
     kind = {None: DRAIN_TIMED_OUT_UNCOUNTED, 1: DRAIN_TIMED_OUT_ONE}.get(left, DRAIN_TIMED_OUT)
     return kind.error(node=node, connections=left, waited=duration(limit_s))

@@ -335,7 +335,6 @@ class _TakeOver:
             self._notes.save(self._beginning)
 
     def _delete_notes(self) -> None:
-        """Delete the file with the take-over's saved survey."""
         with suppress(OSError):
             self._notes.path.unlink()
 
@@ -403,7 +402,6 @@ class _TakeOver:
             store.add(self._config, folder)
 
     def _has_module(self, name: str) -> bool:
-        """Return whether this node's configuration has a folder for the module `name`."""
         return (self._config.absolute().parent / MODULES / name).is_dir()
 
     def _order_switch_module(self, node: str, verb: str) -> Steps[None]:
@@ -427,7 +425,6 @@ class _TakeOver:
         )
 
     def _module_statuses(self, module: ModuleConfig) -> dict[str, ModuleData]:
-        """Fetch the status of `module` from each node that may serve it, by node name."""
         nodes = (node for node in self._everyone if module.is_on(node) and module.weights.get(node) != 0)
         return {node: self._cluster.on(node).client().module(module.name).data for node in nodes}
 

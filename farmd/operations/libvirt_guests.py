@@ -156,7 +156,6 @@ def _await_start(cluster: Clients, name: str) -> Steps[None]:
         return data["serving"] or bool(start_failure(data)) or data["readiness"] == "Ready"
 
     def why() -> str:
-        """Return what the module waits for."""
         return f": {condition(cluster.client().module(name).data)}"
 
     yield from wait(is_settled, _START_S, what="the guest's start", why=why)
@@ -277,14 +276,12 @@ def _undeclared(place: GuestPlace, folder: Path) -> GuestObstacle:
 
 
 def _place_notes(written: Sequence[GuestPlace], scope: places.GuestScope) -> Iterator[str]:
-    """Yield a line for each of the places `written`, with what becomes of it."""
     for place in written:
         fate = "mirrored" if place.is_state or scope.mirrors(place.path) else "disposable, stays on each node"
         yield f"{place.path} ({place.what}): {fate}"
 
 
 def _notes(domain: Domain, files: Sequence[disks.GuestFile], folder: Path) -> Iterator[str]:
-    """Yield what the operator should know before the `files` of `domain` go into `folder`."""
     copied = [file for file in files if file.is_copied]
     if moved := [file.path for file in files if file.is_brought and file not in copied]:
         yield f"farmd moves {listed(moved)} into {folder}"

@@ -218,7 +218,6 @@ def _lacks_lease(cluster: Clients) -> bool:
 
 
 def _node_answers(cluster: Clients, node: str) -> bool:
-    """Return whether the farmd on `node` answers a request for its status."""
     with suppress(FarmError):
         return bool(cluster.on(node).client().status())
     return False
@@ -346,7 +345,6 @@ def _rekey(cluster: Clients, others: Sequence[MemberData], **how: Any) -> Steps[
 
 
 def _present_names(members: Sequence[MemberData]) -> list[str]:
-    """Return the names of the `members` that are not silent."""
     return [member["name"] for member in members if member["state"] not in SILENT]
 
 
@@ -359,6 +357,5 @@ def _wait_everywhere(cluster: Clients, names: Sequence[str], revision: int) -> N
 
 
 def _has_revision(client: Client, revision: int) -> bool:
-    """Return whether the node of `client` has `revision`, or a later one, in force."""
     configuration = client.configuration().data
     return bool(configuration["revision"]["number"] >= revision and configuration["is_in_force"])

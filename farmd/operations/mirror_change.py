@@ -151,7 +151,6 @@ def _kept_from_taking_over(cluster: Clients, name: str, leaves: str) -> Iterator
 
 
 def _commit_module_toml(cluster: Clients, config: Path, name: str, text: str) -> Steps[None]:
-    """Commit `text` as the module.toml of module `name` on all nodes, and wait until the local farmd has loaded it."""
     folder = config.absolute().parent / MODULES / name
     with store.undone_if_refused(config, name), tempfile.TemporaryDirectory(prefix="farmctl-") as temporary:
         copy_folder(folder, draft := Path(temporary, name))
@@ -163,7 +162,6 @@ def _commit_module_toml(cluster: Clients, config: Path, name: str, text: str) ->
     assert pair is not None
 
     def is_loaded() -> bool:
-        """Return whether farmd reports the standby, directories, excludes and image size of the new file."""
         reported = cluster.client().mirror_change(name).data
         has_peer = not pair.nodes or reported["peer"] in pair.nodes
         loaded = (tuple(reported["directories"]), tuple(reported["exclude"]), reported["image_bytes"])

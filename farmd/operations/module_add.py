@@ -130,7 +130,6 @@ def add_module(cluster: Clients, config: Path, new: NewModule, operator: Operato
 
 
 def _backup_remark(folder: Path) -> str:
-    """Return advice on how to back up the mirrored directories of the module in `folder`."""
     pair = load_any(folder).pair
     if pair and pair.backup:
         return (
@@ -147,7 +146,6 @@ def _backup_remark(folder: Path) -> str:
 
 
 def _add_from_template(cluster: Clients, config: Path, new: NewModule, name: str, operator: Operator) -> Steps[None]:
-    """Plan the module `new` from its template, get consent, and store it beside `config` as `name`."""
     source = new.source
     wanted = new.wanted
     plan = plan_with_open_port(operator, lambda: plan_module(cluster, source.name, name, wanted))

@@ -213,7 +213,6 @@ def _drop(cluster: Clients, survey: RemovalSurvey, removals: Sequence[PlannedRem
 
 
 def _remove_here(cluster: Clients, survey: RemovalSurvey, module: str) -> Steps[None]:
-    """Remove `module` from this node's files, and put them in force."""
     config = survey.farm_toml
     with store.undone_if_refused(config, module), store.dropping_replaced_rules(config, module) as had_rule:
         store.remove(config, module)

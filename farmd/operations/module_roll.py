@@ -117,7 +117,6 @@ def _each_node_left(
 
 
 def _pace(order: ModuleRollOrder) -> RollPace:
-    """Return the time limits of `order`."""
     return RollPace(order.check_timeout_seconds, order.within_seconds, order.force)
 
 
@@ -243,7 +242,6 @@ def restart_on(
 
 
 def _status_on(roll: Roll, node: str, module: str) -> ModuleData:
-    """Fetch the status of `module` from `node`."""
     return roll.leases.ask(node, lambda client: client.module(module)).data
 
 

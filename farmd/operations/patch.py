@@ -246,7 +246,6 @@ class _Patch:
         return lines
 
     def _end_job(self, node: str) -> Steps[None]:
-        """End the patch's job on `node` with all its processes, or warn that it may still run."""
         try:
             self._client(node).end_patch_job(self._state.job)
             self._state.job = ""
@@ -314,7 +313,6 @@ class _Patch:
         raise patching.PATCH_NODE_LATE.error(node=node, within_s=self._within_s, what=what, cause=cause)
 
     def _await_in_sync(self, node: str) -> Steps[None]:
-        """Wait until the replicas on `node` have caught up with their primaries."""
         yield from self._await(node, "the resync", lambda: listed(replicas_behind(*self._statuses(), node)))
 
     def _why_not_serving(self, node: str) -> str:
@@ -326,7 +324,6 @@ class _Patch:
         return f"it cannot serve {listed(hindered)}" if hindered else ""
 
     def _statuses(self) -> tuple[FarmStatus, dict[str, FarmStatus | str]]:
-        """Fetch this node's status, and those of the others."""
         status = self._run.status()
         return status, self._cluster.client().other_statuses(status, _ANSWER_S)
 
@@ -337,11 +334,9 @@ class _Patch:
         return member
 
     def _served_by(self, node: str) -> list[str]:
-        """Return the names of the groups in which `node` owns buckets."""
         return [share["group"] for share in self._member(node)["groups"] if share["buckets"]]
 
     def _client(self, node: str) -> Client:
-        """Return an API client for `node`, which may be the local node."""
         return self._cluster.on(None if node == self._me else node).client()
 
     def _retry(self, call: Callable[[], T]) -> T:

@@ -114,12 +114,10 @@ class _Roles:
             raise errors[0]
 
     def _order(self, name: str, node: str, verb: str) -> None:
-        """Give the command `verb` to the module `name` on `node`."""
         client = self._survey.cluster.patient(_WITHIN_S).on(node).client()
         client.order_module(name, verb)
 
     def _poll(self) -> None:
-        """Ask all nodes for their modules, and update `owners` and `standbys`."""
         cluster = self._survey.cluster
         statuses = [
             (node, module)

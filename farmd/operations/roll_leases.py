@@ -119,7 +119,6 @@ class RollLeases:
             raise
 
     def _client(self, node: str) -> Client:
-        """Return an API client for `node`, which may be the local node."""
         return self._cluster.on(None if node == self.me else node).client()
 
 

@@ -207,7 +207,6 @@ class Roll:
         return self.leases.ask(node, lambda client: client.module(module)).data["wanted"]
 
     def _start(self, node: str, module: str, verb: str) -> Steps[None]:
-        """Give `module` on `node` the command `verb`, which is `start` or `restart`, and report that."""
         self.leases.ask(node, lambda client: client.order_module(module, verb))
         yield Progress(verb, f"{node}: starts {module} again", node)
 

@@ -84,7 +84,6 @@ def _plan(cluster: Clients, order: SecretOrder) -> ChangePlan:
 
 
 def _summary(changes: Mapping[str, str | None]) -> str:
-    """Return a phrase with the names of the secrets that `changes` sets and removes."""
     new = [name for name, value in changes.items() if value is not None]
     removed = [name for name in changes if name not in new]
     phrases = [f"the new {listed(new)}"] if new else []
@@ -159,7 +158,6 @@ class _SecretTrial:
             yield from self._roll.give_back(node)
 
     def _modules(self, node: str) -> list[ModuleData]:
-        """Return the status of the application's modules on `node`, its main module first."""
         modules = []
         for name in (self._application, layout.jobs_module(self._application)):
             with suppress(NotFound):

@@ -76,7 +76,6 @@ def _with_site(module: ModuleConfig, hosts: Sequence[str], port: int) -> str:
 
 
 def _difference(folder: Path, text: str) -> list[str]:
-    """Return the lines of a unified diff from the module.toml in `folder`, which may be missing, to `text`."""
     old = read_text(folder / MODULE_FILE) if os.path.isdir(folder) else ""
     names = f"module {folder.name} (old)", f"module {folder.name} (new)"
     return list(difflib.unified_diff(old.splitlines(), text.splitlines(), *names, lineterm=""))

@@ -37,7 +37,6 @@ class FollowedJob:
     """Begins a job, and turns its steps into progress."""
 
     def __init__(self, cluster: Clients, action: str, paths: Sequence[str], **wanted: Any) -> None:
-        """Begin the sync agent's `action` on `paths` (see `Client.begin_sync`), retrying while the agent starts."""
         self._client = cluster.client()
         self._action = action
         # The agent restarts when the shared paths or the members have changed.
@@ -171,7 +170,6 @@ def _step_lines(step: SyncStep, *, is_whole: bool) -> Iterator[tuple[str, Any]]:
 
 
 def _summary(action: str, steps: Sequence[SyncStep]) -> str:
-    """Return the sentence that sums up a finished sync `action`, from its `steps`."""
     last = {step["step"]: step["values"] for step in steps}
     if "published" in last:
         return f"version {last['published']['version']} is published"

@@ -65,7 +65,6 @@ def _undrain_and_wait(client: Client, node: str) -> Answer[Operation]:
 
 
 def _member_state(status: FarmStatus, node: str) -> str:
-    """Return the state of the member `node` in `status`, or "" if it is no member."""
     return next((member["state"] for member in status["members"] if member["name"] == node), "")
 
 
@@ -78,7 +77,6 @@ def _has_left(status: FarmStatus, node: str) -> bool:
 
 
 def _is_leaving(status: FarmStatus, node: str) -> bool:
-    """Return whether `node` waits to leave the cluster, or has left."""
     departures = [problem["values"] for problem in status.get("problems", ()) if problem.get("is_departure")]
     leaving = [values.get("node") or values["me"] for values in departures]
     return _has_left(status, node) or node in leaving

@@ -157,7 +157,6 @@ def _renew_mirrors(clients: Mapping[str, Client]) -> Steps[None]:
 
 
 def _upgrade_node(client: Client, name: str, new: package.Package, data: bytes) -> Steps[None]:
-    """Install the package `new`, whose content is `data`, on the node `name`, unless the node runs it already."""
     upgrade_state = _state_of(client)
     if upgrade_state.get("runs"):
         yield Progress("busy", f"{name}: another upgrade is under way there", name)
@@ -206,14 +205,12 @@ def _fitting_package(offered: Iterable[package.Package], name: str, server: Mapp
 
 
 def _send_and_install(client: Client, data: bytes) -> None:
-    """Upload the package `data` to a node in pieces, and have the node install it."""
     for offset in range(0, len(data), _PIECE):
         client.send_package(offset, base64.b64encode(data[offset : offset + _PIECE]).decode())
     client.install_package(hashlib.sha256(data).hexdigest())
 
 
 def _state_of(client: Client) -> dict[str, Any]:
-    """Fetch a node's upgrade state, retrying while its farmd restarts, as it does in an upgrade."""
     return retry(client.upgrade_state, _START_S, lambda error: isinstance(error, _AWAY), _POLL_S).data
 
 

@@ -196,6 +196,5 @@ class VipSurvey:
 
 
 def _port(service: str) -> tuple[int, Protocol]:
-    """Return the port and protocol of a `service` that is written as `VipService` prints it."""
     parsed = VipService.parse(service)
     return parsed.port, parsed.protocol

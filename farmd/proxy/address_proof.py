@@ -97,7 +97,6 @@ def _made_up_client() -> IPv6Address:
 
 
 def _is_in(logged: bytes, client: IPv6Address) -> bool:
-    """Return whether the log text `logged` contains the address `client` in its short form."""
     return client.compressed.encode() in logged
 
 
@@ -107,7 +106,6 @@ def _full_logs(site: VirtualHost) -> list[SiteLog]:
 
 
 def _is_file(target: str) -> bool:
-    """Return whether a log's `target` is the absolute path of a regular file outside /dev."""
     path = Path(target)
     return path.is_absolute() and not path.is_relative_to("/dev") and os.path.isfile(path)
 

@@ -108,6 +108,5 @@ def _whole_map(networks: Iterable[PackedNetwork]) -> Iterator[str]:
 
 
 def _lines(networks: Iterable[PackedNetwork]) -> Iterator[str]:
-    """Yield the line of an HAProxy map for each of `networks`."""
     for network in networks:
         yield f"{network_text(network)} {LISTED}\n"

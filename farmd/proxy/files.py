@@ -106,7 +106,6 @@ def find(site: ProxySite, certificates: Sequence[ProxyCertificate] | None = None
 
 
 def _challenges() -> Iterator[tuple[str, str]]:
-    """Yield the token and the proof of each open ACME challenge of certbot."""
     for file in Path(CERTBOT_FOLDER, CERTBOT_CHALLENGES).glob("*"):
         with suppress(OSError, ValueError):
             if _TOKEN.fullmatch(file.name) and _TOKEN.fullmatch(proof := file.read_text().strip()):
@@ -163,7 +162,6 @@ def write_routing(folder: Path, site: ProxySite, files: ProxyFiles, routings: Ro
 
 
 def _write_all(folder: Path, site: ProxySite, files: ProxyFiles, routings: Routings) -> str:
-    """Write all of a proxy's files and certificate links into `folder`, and return the text of `CONFIG_FILE`."""
     new = folder / "new"
     new.unlink(missing_ok=True)
     for name, target in files.links.items():
@@ -189,7 +187,6 @@ def _replace(file: Path, text: str) -> None:
 
 
 def _map_text(entries: Mapping[str, str]) -> str:
-    """Return `entries` as the text of an HAProxy map file."""
     return "".join(f"{key} {value}\n" for key, value in entries.items())
 
 

@@ -80,7 +80,6 @@ def plan(wanted: ReadyOptions, config: FarmConfig, failing: Collection[str] = ()
 
 
 def _affinity_note(config: FarmConfig, application: str) -> str:
-    """Return a note on whether the proxy before `application` will keep each visitor on one node."""
     modules = [module for module in config.modules if module.name == application]
     affinities = {rule.affinity for module in modules for rule in module.rules}
     affinities |= {module.request_affinity for module in modules if module.proxied_ports}
@@ -125,12 +124,10 @@ def proxy_faults(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
 
 
 def _proxy_settings(module: ModuleConfig, config: FarmConfig) -> object:
-    """Return all settings of the HAProxy of `module` in `config`, for a comparison."""
     return module.proxy, module.rules, upstreams(module, config.modules)
 
 
 def _static_faults(config: FarmConfig, module: ModuleConfig) -> Iterator[FarmError]:
-    """Yield an error if this node lacks nginx for the `static` folders of `module`, or if nginx's port is taken."""
     assert module.site is not None
     me, port = config.me.name, module.site.static_port
     if not os.access(static.NGINX, os.X_OK):
@@ -166,7 +163,6 @@ def _way_to_run(module: ModuleConfig) -> object:
 
 
 def _listener(address: Address, port: int) -> Listener | None:
-    """Return a local TCP socket that listens for `address` and `port`, or None."""
     takers = (
         listener for listener in listeners(Protocol.TCP) if listener.takes(Protocol.TCP, address, range(port, port + 1))
     )

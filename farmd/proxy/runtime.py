@@ -188,7 +188,6 @@ def _server_commands(
 
 
 def _set_server(backend: str, node: NodeId) -> str:
-    """Return the beginning of a runtime command that changes the server of `node` in `backend`."""
     return f"set server {backend}/{template.server_name(node)}"
 
 

@@ -345,7 +345,6 @@ def _backend_rules(site: ProxySite) -> list[str]:
 
 
 def _backend_sections(site: ProxySite, upstream: Upstream, routings: Routings) -> str:
-    """Return the `backend` sections of HAProxy for the application `upstream`."""
     backends = ProxyBackends.of(upstream)
     routing = routings.get(backends.requests)
     own = server_name(site.me)

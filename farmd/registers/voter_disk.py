@@ -116,7 +116,6 @@ class VoterDisk:
             return []
 
     def _write(self, name: str, cell: Cell) -> None:
-        """Write the `cell` of the register `name` durably to its file, with a checksum."""
         path = self._folder / "cells" / name
         if not path.parent.exists():
             path.parent.mkdir(mode=0o700, parents=True)

@@ -118,7 +118,6 @@ class VoterConnections:
 
 
 def _give_up(asked: set[_Asked]) -> None:
-    """Cancel the tasks in `asked`, which wait for voters' answers."""
     for task in list(asked):
         task.cancel()
 
@@ -201,7 +200,6 @@ class VotersStore:
     """Implements `farmd.registers.store.RegisterStore`. Never call its methods in the event loop's thread."""
 
     def __init__(self, voters: VoterConnections, loop: asyncio.AbstractEventLoop) -> None:
-        """Use the connections `voters`, which run in the event loop `loop`."""
         self._voters, self._loop = voters, loop
 
     def read(self, name: str) -> StoredValue:

@@ -107,7 +107,6 @@ class StoreClient:
             raise
 
     def _context(self) -> ssl.SSLContext:
-        """Return the TLS context for the store, loading the credentials' certificate files at first use."""
         if (context := self._tls) is None:
             files = {name: self._credentials.get(name) for name in ("ca", "certificate", "key")}
             try:

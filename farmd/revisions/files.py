@@ -155,7 +155,6 @@ def changed_parts(old: ClusterFiles, new: ClusterFiles) -> list[str]:
 
 
 def _module_part(path: str) -> str:
-    """Return `modules/NAME` for the `path` of a file of the module NAME."""
     return f"modules/{path.partition('/')[0]}"
 
 
@@ -192,7 +191,6 @@ def _diff_lines(old: ClusterFiles, new: ClusterFiles) -> Iterator[str]:
 
 
 def _unified_diff(name: str, old: str, new: str) -> Iterator[str]:
-    """Return the lines of a unified diff between the `old` and `new` text of the file `name`."""
     return difflib.unified_diff(old.splitlines(), new.splitlines(), f"{name} (old)", f"{name} (new)", "", "", 2, "")
 
 
@@ -205,12 +203,10 @@ def _text(file: StoredFile | None) -> str | None:
 
 
 def _encoded(file: StoredFile) -> dict[str, Any]:
-    """Return `file` as JSON values, with its content in base64."""
     return {"data": base64.b64encode(file.data).decode(), "is_program": file.is_program}
 
 
 def _decoded(data: Mapping[str, Any]) -> StoredFile:
-    """Build a `StoredFile` from the JSON values of `_encoded`."""
     return StoredFile(base64.b64decode(data["data"], validate=True), bool(data["is_program"]))
 
 

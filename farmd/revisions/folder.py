@@ -326,7 +326,6 @@ def write_modules(modules: Mapping[str, StoredFile], staging: Path, mode: int = 
 
 
 def _files_of_module(modules: Mapping[str, StoredFile], name: str) -> dict[str, StoredFile]:
-    """Return those of the files in `modules` that belong to the module `name`."""
     return {path: file for path, file in modules.items() if path.split("/")[0] == name}
 
 

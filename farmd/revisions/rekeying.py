@@ -59,10 +59,8 @@ def former_members(earlier: Iterable[ClusterFiles], now: ClusterFiles) -> list[s
 
 
 def _members(files: ClusterFiles) -> dict[int, str]:
-    """Return the names of the members in the farm.toml of `files`, by member number."""
     return {member["number"]: member["name"] for member in tables(files.farm_toml).get("member", ())}
 
 
 def _keys(files: ClusterFiles) -> set[bytes]:
-    """Return all cluster keys in the farm.key of `files`."""
     return set(KeyRing.parse(files.keys[FARM_KEY], Path(FARM_KEY)).keys.values())

@@ -184,7 +184,6 @@ def _run_script(job: SandboxJob, within_s: float, *, as_owner: bool) -> tuple[in
 
 
 def _log(lines: Sequence[str]) -> None:
-    """Write `lines` to standard error, which is the drill's log."""
     sys.stderr.writelines(f"{line}\n" for line in lines)
 
 

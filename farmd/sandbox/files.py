@@ -129,14 +129,12 @@ def _inside(path: Path | str) -> Path:
 
 
 def _new_folder() -> Path:
-    """Create an empty folder in the sandbox's scratch space, and return its path."""
     folder = Path(mkdtemp(dir=_SCRATCH))
     folder.chmod(0o755)
     return folder
 
 
 def _overlay(entry: MountEntry, lower: int) -> None:
-    """Mount a writable overlay of the server's mount `entry`, open as the descriptor `lower`, in the sandbox."""
     upper = _new_folder()
     _take_owner_and_mode(upper, os.fstat(lower))
     options = f"lowerdir={through(lower)},upperdir={upper},workdir={_new_folder()},redirect_dir=on,index=off"
@@ -212,13 +210,11 @@ def _walk_entries(top: Path, *, is_deep: bool) -> Iterator[tuple[Path, os.stat_r
 
 
 def _take_owner_and_mode(path: Path, about: os.stat_result) -> None:
-    """Give `path` the owner, group and permissions of the stat result `about`."""
     os.chown(path, about.st_uid, about.st_gid)
     path.chmod(stat.S_IMODE(about.st_mode))
 
 
 def _mount_clone(clone: int, place: Path) -> None:
-    """Mount the open `clone`, which is a folder or an image's block device, at `place`."""
     os.close(open_folder(place, make=True))
     if stat.S_ISBLK(os.fstat(clone).st_mode):
         mount_device(os.readlink(through(clone)), place)

@@ -68,7 +68,6 @@ def mail_for_root(farm: str, story: StoryData) -> bytes:
 
 
 def _mail(farm: str, story: StoryData) -> EmailMessage:
-    """Return `story` of the cluster `farm` as a mail without sender and recipients."""
     message = EmailMessage()
     first = re.sub(r"\s+", " ", story["sentences"][0]).strip()
     message["Subject"] = f"[{farm}] {first}"[:200]

@@ -111,7 +111,6 @@ class SyncAgent:
         ended = threading.Event()
 
         def renew() -> None:
-            """Renew the lease periodically until the block ends."""
             while roll and not ended.wait(ROLL_RENEW_S):
                 with suppress(FarmError):
                     Client(Path(self._settings.api_socket)).steer_roll(roll, "renew")
@@ -123,7 +122,6 @@ class SyncAgent:
             ended.set()
 
     def _emit(self, kind: str, text: str, data: Mapping[str, Any]) -> None:
-        """Send farmd an event of type `kind`."""
         self._publish({"type": kind, "text": text, "data": dict(data)})
 
     def _publish(self, event: Message) -> None:
@@ -132,7 +130,6 @@ class SyncAgent:
             self._loop.call_soon_threadsafe(self._server.publish, event)
 
     def _answer(self, what: str, asked: Message) -> Message | Awaitable[Message]:
-        """Decode farmd's call named `what` from the message `asked`, carry it out, and return the reply."""
         match call := calls.SyncAgentCall[Any].decode(asked, what):
             case calls.GetSyncStatus():
                 return call.reply(self._status(call))
@@ -153,7 +150,6 @@ class SyncAgent:
         return {}
 
     def _runs_job(self) -> bool:
-        """Return whether a sync job is still running."""
         return not all(job["is_over"] for job in self._jobs.values())
 
     def _status(self, call: calls.GetSyncStatus) -> SyncStatus:
@@ -185,7 +181,6 @@ class SyncAgent:
         job = SyncJob(job=secrets.token_hex(8), steps=[], is_over=False)
 
         def on_step(step: str, node: str, values: Message) -> None:
-            """Append a step to the job, and wake the callers that wait for progress."""
             job["steps"].append({"step": step, "node": node, "values": values})
             self._loop.call_soon_threadsafe(self._progress.set)
 
@@ -284,7 +279,6 @@ class SyncAgent:
 
 
 async def _run(settings: SyncSettings) -> None:
-    """Run a sync agent with `settings` on the current event loop, until it ends."""
     await SyncAgent(settings, asyncio.get_running_loop()).run()
 
 

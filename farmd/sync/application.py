@@ -162,7 +162,6 @@ async def _await_first_start(name: str, me: str) -> None:
 
 
 def _report_last_words(name: str, daemon: Client, report: Callable[..., None]) -> None:
-    """Report the last lines of each process of the application `name` that has failed, or fails its checks."""
     with suppress(FarmError):
         failed = asyncio.run(systemd.running(layout.unit(name, "worker-*"), "failed"))
         if not daemon.module(name).data["serving"]:

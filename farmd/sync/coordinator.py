@@ -244,7 +244,6 @@ class CommitCoordinator:
         failures = {}
 
         def commit(name: str) -> None:
-            """Have the node `name` commit, and record its failure or report its switch."""
             try:
                 self.transaction.commit() if name == node.me else self._ask(name, calls.CommitVersions())
             except FarmError as error:
@@ -294,7 +293,6 @@ class CommitCoordinator:
         return self.ask(self.holders(), calls.RunChecks(within_s), partial(self._node.run_checks, within_s))
 
     def _ask(self, name: str, call: calls.SyncPeerCall[_T]) -> _T:
-        """Send `call` to the node `name`, pass its steps on, and return its answer."""
         return self._channels[name].ask(
             call, on_step=lambda progress: self._on_step(progress.step, name, progress.values)
         )

@@ -116,9 +116,6 @@ class ReleaseJob:
         return self._tree
 
     def _record_release(self) -> tuple[Manifest, Changes]:
-        """Record the source folder as the next version, and return its manifest and its changes
-        from the current one.
-        """
         node = self._node
         tree = self._tree
         node.refresh(tree, scan=tree.live.is_blind)

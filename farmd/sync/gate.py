@@ -119,7 +119,6 @@ class SyncGate:
 
 
 def _unprotected_findings(me: str, folder: str, data: UnprotectedData) -> Iterator[Finding]:
-    """Yield the findings for the `data` of the application whose release and home are in `folder`."""
     values = {"me": me, "module": data["application"]}
     if names := data["databases"]:
         yield application_data.DATABASE_ON_ONE_NODE(names=names, path=folder, **values)
@@ -134,7 +133,6 @@ def _unprotected_findings(me: str, folder: str, data: UnprotectedData) -> Iterat
 
 
 def _local_change_finding(me: str, path: SharedPathData) -> Finding:
-    """Return the finding for unpublished local changes or deletions in the shared `path`."""
     names = [change["name"] or "." for change in path["changes"][:_NAMED]]
     names += [f"{path['change_count'] - _NAMED:,} more"] if path["change_count"] > _NAMED else []
     kind = SYNC_LOCAL_DELETION if path["removed_count"] and path["state"] == "current" else SYNC_LOCAL_CHANGE

@@ -61,5 +61,4 @@ def _mounted_from(*tops: Path) -> Iterator[tuple[Path, str, bool]]:
 
 
 def _processes() -> list[str]:
-    """Return the /proc folder of each running process."""
     return [f"/proc/{name}" for name in os.listdir("/proc") if name.isdigit()]

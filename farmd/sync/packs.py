@@ -70,7 +70,6 @@ class Packs:
         self._places = {}
 
     def _path(self, number: int) -> Path:
-        """Return the path of the pack file with this `number`."""
         return self._folder / f"{number}.pack"
 
     # -- reading ----------------------------------------------------------------------------------------------------
@@ -118,7 +117,6 @@ class Packs:
         return data
 
     def _damage_error(self) -> OSError:
-        """Return the error for a damaged store, with advice on how to repair it."""
         cause = "it is damaged. Remove this folder, and the node fetches the current version again"
         return OSError(errno.EBADMSG, cause, str(self._folder))
 
@@ -139,7 +137,6 @@ class Packs:
         return digest
 
     def _open_new_pack(self) -> BinaryIO:
-        """Create the pack file `new`, and return it open for writing."""
         file = self._folder / "new"
         self._new = file.open("xb", buffering=BATCH_BYTES)
         self._files[self._number] = file.open("rb", buffering=0)
@@ -177,7 +174,6 @@ class Packs:
         (self._folder / "new").unlink(missing_ok=True)
 
     def _close_new_pack(self) -> None:
-        """Close the new pack's file, and reset the state of writing."""
         if self._new is not None:
             with suppress(OSError):  # After a full disk, it tries to write once more.
                 self._new.close()
@@ -218,7 +214,6 @@ class Packs:
         self._remove(old)
 
     def _remove(self, numbers: Iterable[int]) -> None:
-        """Close and delete the pack files with these `numbers`."""
         for number in numbers:
             self._files.pop(number).close()
             self._path(number).unlink()

@@ -159,7 +159,6 @@ class Publication:
         return without(local, self._spared(tree, local))
 
     def _report_deployed(self, tree: SharedTree) -> None:
-        """Report the changes in each deployed folder, and whether they are published."""
         local = tree.live.local
         spared = self._spared(tree, local)
         deployed = deployed_in(self._node.ledger[tree.path].history)
@@ -172,7 +171,6 @@ class Publication:
             self._all.report(step, path=tree.path, folder=str(tree.live.place / folder), names=some_names(names))
 
     def _report_changes(self, tree: SharedTree, changes: Changes) -> None:
-        """Report the `changes` of `tree` as a step of the job."""
         report_changes(self._all.report, tree, changes, is_first=not self._node.ledger[tree.path].version)
 
     def _changed_paths(self) -> list[tuple[SharedTree, Changes]]:
@@ -326,5 +324,4 @@ def report_changes(report: ReportStep, tree: SharedTree, changes: Changes, *, is
 
 
 def _check_values(result: CheckOutcome) -> dict[str, Any]:
-    """Return the module, check and message of a check's `result`, as values for an error or a step."""
     return {"module": result["module"], "check": result["check"], "said": result["said"]}

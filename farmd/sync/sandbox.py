@@ -37,7 +37,6 @@ def in_thread(work: Callable[[], _T]) -> Future[_T]:
     result: Future[_T] = Future()
 
     def run() -> None:
-        """Do the work, and store its result or exception in the future."""
         try:
             result.set_result(work())
         except BaseException as error:

@@ -105,7 +105,6 @@ def _paths_named_by(service: dict[str, str]) -> list[Path]:
 
 
 def _listens(cgroup: str) -> bool:
-    """Return whether a process in the control group `cgroup` has a listening socket."""
     if not cgroup:
         return False
     return any(map(processes.listens, cgroups.processes_in(cgroups.mount() / cgroup.strip("/"))))

@@ -83,7 +83,6 @@ class _PeerCall:
                 self._on_news()
 
     def _answer(self, request: Message) -> Message | FarmError:
-        """Carry out one `request` of the peer, and return the reply or the error to send."""
         try:
             match call := calls.SyncPeerCall[Any].decode(request):
                 case calls.ExchangeVersions():
@@ -151,7 +150,6 @@ class _PeerCall:
         return calls.LockAnswer(node.versions(), is_ready)
 
     def _report(self, step: str, **values: Any) -> None:
-        """Send a `step` of progress to the peer."""
         self._channel.send(to_json(wire.PeerStep(step, values)))
 
     def _offer(self, tree: SharedTree) -> calls.ChangesSince:

@@ -83,7 +83,6 @@ def _runs_here(name: str, daemon: Client) -> bool:
 
 
 def _report_last_words(unit: str, report: Callable[..., None]) -> None:
-    """Report the last lines that `unit` and its containers have written."""
     with suppress(FarmError):
         if invocation := asyncio.run(systemd.show(unit)).invocation:
             for line in asyncio.run(systemd.journal_tail(invocation, _LAST_LINES)).splitlines():

@@ -206,7 +206,6 @@ class VersionStage:
             trees.flush(real.parent, [""])
 
         def exchange_names() -> None:
-            """Exchange the names one by one, and flush their directories."""
             for folder, names in groupby(units, parent_of):
                 with trees.opened(stage, folder) as new, trees.opened(real, folder) as old:
                     for name in names:
@@ -338,7 +337,6 @@ class VersionStage:
 
 
 def _has_copy(folder: Path, root: Path, name: str, file: os.stat_result) -> bool:
-    """Return whether `folder` has a copy of the file or link `name` of `root`, whose stat result is `file`."""
     copy = trees.lstat_or_none(folder, name)
     if copy is None or (copy.st_mode, copy.st_size) != (file.st_mode, file.st_size):
         return False

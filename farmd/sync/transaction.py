@@ -487,7 +487,6 @@ class Transaction:
         return fields if plan.recorded_ns else fields | {"since_ns": 0}
 
     def _committed_fields(self, plan: _PathPlan) -> dict[str, Any]:
-        """Return the ledger fields that committing `plan` changes."""
         tree = plan.tree
         record = self._node.ledger[tree.path]
         names = plan.manifest.listing(plan.manifest.root)

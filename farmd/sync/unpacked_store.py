@@ -72,6 +72,5 @@ def _before(version: Manifest, undo: Path, path: str) -> Manifest:
 
 
 def _read(folder: Path) -> tuple[int, Changes]:
-    """Return the version's time and its changed names from the `changes.json` in an undo `folder`."""
     data = json.loads((folder / _CHANGES).read_bytes())
     return data["at_ns"], read_changes(data["changes"])

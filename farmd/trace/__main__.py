@@ -37,7 +37,6 @@ def main(argv: Sequence[str]) -> int:
 
 
 def _parse(argv: Sequence[str]) -> argparse.Namespace:
-    """Parse the command line `argv` of the trace process."""
     parser = argparse.ArgumentParser(prog="farmd.trace", description="The process behind `farmctl debug trace`.")
     parser.add_argument("--config", type=Path, required=True)
     parser.add_argument("--client", type=lambda text: ip_network(text, strict=False))

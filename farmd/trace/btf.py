@@ -118,7 +118,6 @@ class Types:
             at = self._places[target]
 
     def _text(self, where: int) -> str:
-        """Return the string at the offset `where` of the BTF string table."""
         begin = self._strings + where
         return self._blob[begin : self._blob.index(b"\0", begin)].decode(errors="replace")
 

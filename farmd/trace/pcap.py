@@ -16,7 +16,6 @@ class PcapFile:
     """An open pcap file."""
 
     def __init__(self, path: Path, head_bytes: int) -> None:
-        """Create the pcap file at `path`, for Ethernet frames of which at most `head_bytes` are captured."""
         with writing(f"pcap file {path}", "Name a file in a folder that you may write to"):
             self._file = path.open("wb")
         self._file.write(struct.pack("=IHHiIII", _MAGIC_NS, 2, 4, 0, 0, head_bytes, _ETHERNET))

@@ -95,7 +95,6 @@ def source(types: Types, symbols: Sequence[str], scope: Scope) -> str:
 
 
 def _tc_reason(types: Types) -> int:
-    """Return this kernel's number for the drop reason SKB_DROP_REASON_TC_INGRESS."""
     numbers = {name: number for number, name in types.enumerators("skb_drop_reason").items()}
     return numbers["SKB_DROP_REASON_TC_INGRESS"]
 

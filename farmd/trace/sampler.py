@@ -98,7 +98,6 @@ class Sampler:
         yield TraceLine(record.at_ns, data | asdict(self._places.of(packet, rule)))
 
     def _rule(self, vip: Address, packet: Packet) -> Rule | None:
-        """Return the rule that covers the protocol and target port of `packet` at `vip`, or None."""
         for rule in self._config.rules:
             if (rule.vip, rule.protocol.value) == (vip, packet.protocol) and packet.target_port in rule.ports:
                 return rule

@@ -177,13 +177,11 @@ class LineLimit:
 
 
 def _modes(config: FarmConfig) -> dict[str, AttachMode]:
-    """Return the mode in which the filter is attached to each interface that serves clients, by name."""
     served = interfaces.facts(interfaces.for_clients(config))
     return {facts.name: mode_of(config.pin_dir, facts.ifindex) or AttachMode.GENERIC for facts in served}
 
 
 def _start_line(config: ClusterConfig, modes: dict[str, AttachMode], headers: str) -> dict[str, Any]:
-    """Return the trace's first line, which names the node, its interfaces with their modes, and the kernel headers."""
     attached = [{"interface": name, "mode": mode.value} for name, mode in modes.items()]
     return {"type": "start", "node": config.me.name, "interfaces": attached, "headers": headers}
 

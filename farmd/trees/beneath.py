@@ -294,7 +294,6 @@ def _open_parent(folder: int, expected: os.stat_result) -> int:
 
 
 def _replace_fd(old: int, new: int) -> int:
-    """Close `old`, and return `new`."""
     os.close(old)
     return new
 

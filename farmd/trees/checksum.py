@@ -289,7 +289,6 @@ def hasher(seed: bytes) -> Callable[[bytes], str]:
     digest = lib.checksum_digest
 
     def digest_of(data: bytes) -> str:
-        """Return the keyed hash of `data` as 32 hexadecimal digits."""
         result = digest(secret, data, len(data))
         return _DIGEST.pack(result.high, result.low).hex()
 

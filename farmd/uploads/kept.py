@@ -148,7 +148,6 @@ def _versions() -> Iterator[tuple[str, int]]:
 
 
 def _version_path(name: str, kept_at_s: int) -> Path:
-    """Return the place of the version of `name` that was set aside at `kept_at_s`."""
     kept_at = time.strftime(_TIME, time.gmtime(kept_at_s))
     if is_too_long(name):
         return KEPT / f"~{kept_at}" / name
@@ -164,7 +163,6 @@ def _split_suffix(name: str) -> tuple[str, str]:
 
 
 def _files_in(top: Path) -> Iterator[str]:
-    """Yield the names of all files below the folder `top`, which may be missing."""
     # `os.walk` of Python 3.11 would exhaust the stack in a deep tree.
     for name, entry in trees.walk(top, "", enters=lambda name: os.access(f"{top}/{name}", os.R_OK)):
         if not entry.is_dir(follow_symlinks=False):

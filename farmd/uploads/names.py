@@ -104,7 +104,6 @@ def find_database(folder: Path) -> str:
 
 
 def _is_sqlite(entry: os.DirEntry[str]) -> bool:
-    """Return whether `entry` is a plain file that is named like a database of SQLite, and begins like one."""
     is_named_so = entry.name.endswith(_SQLITE_SUFFIXES)
     return is_named_so and entry.is_file(follow_symlinks=False) and is_database(Path(entry.path))
 

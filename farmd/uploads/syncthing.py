@@ -248,7 +248,6 @@ class Syncthing:
             self._call("POST", "db/scan", [("sub", name) for name in names[start : start + count]], None)
 
     def _call(self, method: str, path: str, query: Sequence[tuple[str, object]], timeout_s: float | None) -> bytes:
-        """Send one request about the folder, and return the body of its answer."""
         target = f"/rest/{path}?{urlencode([('folder', self._settings.share), *query], errors='surrogateescape')}"
         with closing(UnixHttpConnection(str(self._socket), timeout_s)) as connection:
             try:
@@ -262,7 +261,6 @@ class Syncthing:
         return body
 
     def _run(self, *arguments: str) -> str:
-        """Run a short command of Syncthing, and return its output."""
         return programs.run([PROGRAM, *arguments], _CALL_S, environment=self._environment).checked()
 
 

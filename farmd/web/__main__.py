@@ -78,7 +78,6 @@ def _console(farmd: Farmd) -> ASGIApp:
 
 
 async def _serve(folder: Path, api_socket: Path) -> None:
-    """Serve HTTPS on the API port with the certificates in `folder`, until SIGTERM or SIGINT."""
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)

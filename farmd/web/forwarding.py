@@ -29,7 +29,6 @@ _HEADERS = ("authorization", "content-type", "farmd-within", "farmd-operation")
 
 
 def _error_answer(status: int, kind: FindingKind, **values: object) -> HttpAnswer:
-    """Return an HTTP answer with `status` and an error of `kind`, for when farmd does not answer."""
     node = os.uname().nodename
     data = error_data(kind.error(me=node, **values))
     return HttpAnswer(status, json.dumps(envelope("Error", data, node=node)).encode())

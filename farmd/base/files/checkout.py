@@ -143,7 +143,6 @@ def _list_files(folder: Path, *options: str) -> set[str]:
 
 
 def _patterns_above(folder: Path) -> Iterator[tuple[Path, GitIgnoreSpec]]:
-    """Yield the patterns of the folders between `folder` and the top of its repository, if it is in one."""
     way = [folder, *folder.parents]
     tops = [index for index, place in enumerate(way) if os.path.lexists(place / ".git")]
     for place in way[1 : tops[0] + 1] if tops else ():

@@ -59,7 +59,6 @@ class MountTable:
     """The mounts of a process at one moment. `entries` has the latest mount last."""
 
     def __init__(self, process: Path = Path("/proc/self")) -> None:
-        """Read the mount table of the process whose /proc folder is `process`."""
         self.process = process
         self.entries, self._by_number, self._by_path = _parsed((process / "mountinfo").read_bytes())
 
@@ -143,7 +142,6 @@ def _parsed(text: bytes) -> tuple[Sequence[MountEntry], Mapping[int, MountEntry]
 
 
 def _entry(fields: list[bytes]) -> MountEntry:
-    """Parse the `fields` of one line of mountinfo."""
     root, path = map(unescaped, fields[3:5])
     kind, source = fields[fields.index(b"-", 6) + 1 :][:2]
     mount = Mount(os.fsdecode(kind), os.fsdecode(source), os.fsdecode(fields[2]))

@@ -13,7 +13,6 @@ _PATIENCE_S = 0.25
 
 
 def _one_thread() -> ThreadPoolExecutor:
-    """Return a new executor with a single thread for disk writes."""
     return ThreadPoolExecutor(max_workers=1, thread_name_prefix="disk")
 
 

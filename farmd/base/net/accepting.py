@@ -48,7 +48,6 @@ class Acceptor:
         self._listen()
 
     def _listen(self) -> None:
-        """Register the listening socket with the event loop."""
         asyncio.get_running_loop().add_reader(self._listener.fileno(), self._accept)
 
     async def end(self, patience_s: float) -> None:
@@ -85,7 +84,6 @@ class Acceptor:
             await self._let_in(caller)
 
     def _forget(self, task: asyncio.Task[None]) -> None:
-        """Stop counting the client of the finished `task` as unauthenticated."""
         self._unauthenticated.pop(task, None)
 
     def _make_room(self) -> None:

@@ -57,7 +57,6 @@ class HttpEndpoint:
             raise OSError(str(error) or type(error).__name__) from error
 
     def _open(self) -> http.client.HTTPConnection:
-        """Connect to the server, with TLS if that is configured, and return the HTTP connection."""
         where = (self.host, self.port)
         connection = (
             http.client.HTTPSConnection(*where, context=self.tls) if self.tls else http.client.HTTPConnection(*where)

@@ -117,12 +117,10 @@ def _container(origin: Any, items: list[WireForm]) -> WireForm:
 
 
 def _optional(convert: Callable[[Any], Any], value: object) -> object:
-    """Return `convert(value)`, or None if `value` is None."""
     return None if value is None else convert(value)
 
 
 def _values(convert: Callable[[Any], Any], mapping: Any) -> object:
-    """Return a dict with the keys of `mapping`, and `convert` applied to each value."""
     return {key: convert(value) for key, value in dict(mapping).items()}
 
 
@@ -151,7 +149,6 @@ def _object(kind: Any, is_strict: bool, names: Sequence[str] = (), /, **other_hi
         layout.append((field, key, marks, _form(hints[field.name], is_strict)))
 
     def write(value: object) -> dict[str, Any]:
-        """Convert the dataclass `value` to a JSON object."""
         data: dict[str, Any] = {}
         for field, key, marks, form in layout:
             field_value = getattr(value, field.name)

@@ -152,7 +152,6 @@ class _Connection(H11Protocol):
     """A client's connection. It ends itself when it exceeds its limits."""
 
     def __init__(self, config: uvicorn.Config, state: ServerState, limits: ClientLimits | None) -> None:
-        """Set up uvicorn's protocol for one client, with a parser that enforces `limits` if there are any."""
         super().__init__(config, state, {})
         self._limits = limits
         if limits is not None:
@@ -187,7 +186,6 @@ class _Connection(H11Protocol):
             self._close_one_of(others)
 
     def _others(self) -> list[_Connection]:
-        """Return the server's other connections that are not closing."""
         others = (
             connection
             for connection in self.connections

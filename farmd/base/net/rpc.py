@@ -166,7 +166,6 @@ class Line:
                 os.kill(self.pid, signal.SIGKILL)
 
     def _gone(self) -> DaemonUnreachable:
-        """Return the error which says that the process at the other end has ended."""
         return DaemonUnreachable(self._peer, "its process ended", "farmd starts a new one; look again in a few seconds")
 
 

@@ -50,5 +50,4 @@ def answer_or_error(answer: Message) -> Message | FarmError:
 
 
 def _line(message: Message) -> bytes:
-    """Encode `message` as one line of JSON."""
     return json.dumps(message).encode() + b"\n"

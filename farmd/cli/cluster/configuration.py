@@ -106,7 +106,6 @@ def apply(
 
 
 def _show_difference(session: Session, file: Path | None, confirm_s: int, *, alone: bool) -> None:
-    """Print the plan to apply `file`, or else the node's own files, and which nodes have loaded other files."""
     client, farm_toml = change.patient_client(session), _read_farm_toml(file)
     answer = client.compare_configuration(farm_toml=farm_toml)
     others = [

@@ -103,7 +103,6 @@ def _format_report(data: FirewallData) -> str:
 
 
 def _indented(lines: Sequence[str]) -> str:
-    """Join `lines` into a text in which each stands indented on a new line."""
     return "".join(f"\n    {line}" for line in lines)
 
 

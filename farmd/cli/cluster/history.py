@@ -214,7 +214,6 @@ def _find_change(entries: Sequence[ChangeEntry], name: str) -> ChangeEntry:
 
 
 def _show_undone(entries: Sequence[ChangeEntry]) -> None:
-    """Print the changes that a rollback is about to undo to stderr, if there are any."""
     if entries:
         print_note(f"This undoes:\n{_history_table(entries)}")
 

@@ -325,7 +325,6 @@ def _risk_of_clone(original: FarmConfig) -> Risk:
 
 
 def _load_local_config() -> FarmConfig:
-    """Load the farm.toml that `init` and `join` write."""
     from farmd.config.farm import reader
     from farmd.joining import founding
     from farmd.revisions.files import FARM_TOML
@@ -537,13 +536,11 @@ def _offer_ports(*, yes: bool) -> None:
 
 
 def _missing_service(session: Session) -> str:
-    """Return a hint about the first service that this node does not serve yet, or "" if it serves all."""
     services = session.client().status().data.get("services", ())
     return next((f"{service['why']} yet. Start your service" for service in services if not service["served"]), "")
 
 
 def _systemctl(action: str, *units: str) -> None:
-    """Run `systemctl action units`, and ignore a failure or a missing systemctl."""
     with suppress(FileNotFoundError):
         programs.run(["systemctl", action, *units], _UNITS_S)
 
@@ -615,7 +612,6 @@ def announce_changes(config: FarmConfig) -> None:
 
 
 def _web_listens(address: str) -> bool:
-    """Return whether farm-web accepts TCP connections at `address`."""
     from farmd.joining.caller import PORT
 
     with suppress(OSError), socket.create_connection((address, PORT), timeout=_UNITS_S):

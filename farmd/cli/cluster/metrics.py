@@ -108,7 +108,6 @@ def _rule_files_folder() -> Path:
 
 
 def _unreachable_nodes(addresses: Mapping[str, str], port: int, within_s: float) -> list[str]:
-    """Return the names of the nodes in `addresses` that accept no TCP connection on `port` within `within_s`."""
     import asyncio
 
     from farmd.base.net.tcp_probe import refusal

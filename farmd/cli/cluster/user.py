@@ -101,7 +101,6 @@ def remove(session: Session, name: UserArgument) -> None:
 
 
 def _current_role(session: Session, name: str) -> str:
-    """Return the role of the account `name`, or "" if there is no such account."""
     return next((user["role"] for user in session.client().users().data["users"] if user["name"] == name), "")
 
 

@@ -44,7 +44,6 @@ def weight(
 
 
 def _show_weights(session: Session, node: str, group: str | None) -> None:
-    """Print the weight and share of `node` in each group, or only in `group`."""
     answer = session.client().status()
     members = {member["name"]: member for member in answer.data["members"]}
     if node not in members:

@@ -242,7 +242,6 @@ def promote(session: Session, name: str, body: dict[str, Any]) -> None:
 
 
 def _warn_of_dead_mounts() -> None:
-    """Warn of programs that still have files open on a mirror's mount that has ended."""
     from farmd.mirror.datapath.in_use import users_of_dead_mounts
 
     if programs := ", ".join(users_of_dead_mounts(within_s=5)):
@@ -420,12 +419,10 @@ def _without_subject(error: Exception, subject: str) -> str:
 
 
 def _send_mirror_command(session: Session, name: str, what: str, body: dict[str, Any]) -> None:
-    """Send the command `what` with `body` to the mirror `name`, and print farmd's answer."""
     session.print_answer(session.patient(_COMMAND_S).client().order_mirror(name, what, body), stream=what == "resync")
 
 
 def _draw_progress(session: Session, data: dict[str, Any] | None) -> None:
-    """Draw the progress line for the mirror status `data` on a terminal's stderr, or clear it if `data` is None."""
     if not session.json and sys.stderr.isatty():
         sys.stderr.write("\r\x1b[K" + (progress_line(data) if data else ""))
         sys.stderr.flush()

@@ -65,7 +65,6 @@ def _replica_lines(data: dict[str, Any]) -> list[str]:
 
 
 def _directory_lines(data: dict[str, Any]) -> list[str]:
-    """Return the status lines that list the mirror's directories."""
     several = data.get("directories", ())[1:]
     if not several:
         return [f"  directory   {data['directory']}{_image_suffix(data)}"]
@@ -220,12 +219,10 @@ def step_after_verify(name: str, result: dict[str, Any], *, repaired: bool) -> s
 
 
 def _is_repaired(result: dict[str, Any]) -> bool:
-    """Return whether a `verify` found differences and repaired them."""
     return bool(result["repaired"] and result["differences"])
 
 
 def _history_lines(history: list[dict[str, Any]]) -> list[str]:
-    """Format the last six generations of a replica's history, one on each line."""
     return [
         f"    {entry['generation']}  {entry['cause']} on node {entry['node']} at {entry['at']}"
         for entry in history[-6:]

@@ -154,5 +154,4 @@ def _open_editor(path: Path) -> None:
 
 
 def _read_files(folder: Path) -> dict[Path, bytes]:
-    """Return the content of every file below `folder`, by its relative path."""
     return {path.relative_to(folder): path.read_bytes() for path in folder.rglob("*") if path.is_file()}

@@ -294,7 +294,6 @@ def _send_to_all_nodes(session: Session, module: str, verb_: str, target: str, w
 
 
 def _watch_command(session: Session, module: str, answer: Answer[Any], target: str, wait_s: float) -> None:
-    """Wait up to `wait_s` until `module` has the state `target`, and print that, or else the command's `answer`."""
     data = _wait_for_state(session, module, target, wait_s, ends_early=True) if wait_s else None
     if data is not None and target != "STOP":
         require_started(data)

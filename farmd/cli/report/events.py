@@ -97,7 +97,6 @@ def _wait_for_events(client: Client, after: int) -> Sequence[EventData]:
 
 
 def _print_events(session: Session, page: Sequence[EventData]) -> None:
-    """Print each event in `page` on one line, as text or as JSON."""
     for event in page:
         if session.json:
             say_json(event, stream=True)
@@ -106,6 +105,5 @@ def _print_events(session: Session, page: Sequence[EventData]) -> None:
 
 
 def _event_text(event: EventData) -> str:
-    """Return the text of `event`, with the name of whoever caused it, if known."""
     by = event["data"].get("by")
     return f"{event['text']} (by {by})" if by else event["text"]

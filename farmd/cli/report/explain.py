@@ -217,6 +217,5 @@ def _labelled_line(name: str, text: str) -> str:
 
 
 def _describe_bucket(bitmaps: PlanesData) -> str:
-    """Describe whether the node's filter has the client's bucket marked as own, held or fresh."""
     marks = [text for name, text in _BITMAPS if bitmaps[name]]  # type: ignore[literal-required]
     return f"bucket is {' and '.join(marks)}" if marks else "bucket is neither owned nor held"

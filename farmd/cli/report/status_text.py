@@ -93,7 +93,6 @@ class StatusText:
         return age(at, self.answer.generated_at)
 
     def _ago(self, at: str) -> str:
-        """Return a phrase such as "5 s ago" for the moment `at`."""
         return f"{self._age(at)} ago"
 
     def _table(self, head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
@@ -144,7 +143,6 @@ class StatusText:
             yield f"Note: {printable(_with_code(note))}\n   -> {printable(note['next_step'])}"
 
     def _services_table(self) -> str:
-        """Return the table of services with their verdicts, and with traffic columns if any service has traffic."""
         services = [row for row in self.diagnosis.rows if self._is_wanted(row.name)]
         has_traffic = any(row.traffic and row.traffic.bytes_per_second for row in services)
         rows = []
@@ -158,7 +156,6 @@ class StatusText:
         return self._table(("SERVICE", "VERDICT", "VIP", *(_FIGURES[:4] if has_traffic else ()), "CAUSE"), rows)
 
     def _nodes_table(self) -> str:
-        """Return the table of nodes, with each node's state and its part in each service."""
         parts: dict[str, list[str]] = {}
         for service in self.diagnosis.rows:
             for row in service.nodes:
@@ -190,7 +187,6 @@ class StatusText:
                 yield "\n".join([head, *(f"  {label:<{width}}  {text}" for label, text in facts)])
 
     def _timer_lines(self) -> str:
-        """Return a line for each timer of a module that is no application's."""
         lines = []
         for name in dict.fromkeys(name for name, _, _ in self._placed_modules() if name not in self._jobs_modules):
             for timer in timers_of(name, self.diagnosis.statuses):
@@ -239,14 +235,12 @@ class StatusText:
         return "" if self._is_detailed else self._table(("MIRROR", "ROLE", "DIRECTORY", "WHY"), rows)
 
     def _paths_table(self) -> str:
-        """Return the table of each node's version and state of the shared paths."""
         statuses = self.diagnosis.statuses
         paths = [(node, path) for node in statuses for sync in statuses[node].get("sync", ()) for path in sync["paths"]]
         websites = [name for name, _, _ in self._placed_modules() if name not in self.answer.data.get("pairs", ())]
         return shared_paths_table(paths, self.style, lambda node, path: self._is_wanted(node, path, *websites))
 
     def _uploads_table(self) -> str:
-        """Return the table of how far each node's copy of each upload folder is."""
         rows = []
         for node, status in self.diagnosis.statuses.items():
             for folder in status.get("uploads", ()):
@@ -276,7 +270,6 @@ class StatusText:
         return self._table(("GROUP", "NODE", "WEIGHT", "SHARE"), sorted(rows))
 
     def _rules_table(self) -> str:
-        """Return the table of rules with their VIPs, ports, affinities and groups."""
         rows = [
             (rule["name"], rule["vip"], f"{rule['ports']}/{rule['protocol']}", rule["affinity"], rule["group"])
             for rule in self.answer.data["rules"]
@@ -285,7 +278,6 @@ class StatusText:
         return self._table(("RULE", "VIP", "PORT", "AFFINITY", "GROUP"), rows)
 
     def _reach_table(self) -> str:
-        """Return the table that says who may connect to each module's ports."""
         entries = [reach for reach in self.answer.data.get("reach", ()) if self._is_wanted(reach["module"])]
         rows = [(reach["module"], some_of(reach["ports"]), clients_text(reach)) for reach in entries]
         return self._table(("MODULE", "PORTS", "OPEN TO"), rows)
@@ -374,7 +366,6 @@ def _why_unknown(member: MemberData, node_status: FarmStatus | str | None) -> st
 
 
 def _with_code(problem: ProblemData) -> str:
-    """Return the text of `problem`, followed by its code in brackets if it has one."""
     return f"{problem['text']} [{problem['code']}]" if problem.get("code") else problem["text"]
 
 

@@ -129,7 +129,6 @@ def _output_lines(process: subprocess.Popen[str], output: IO[str], complaints: I
 
 
 def _print_stderr(complaints: IO[str]) -> None:
-    """Print the last lines of `complaints`, the file that holds the tracer's stderr."""
     complaints.seek(0)
     for line in complaints.read().splitlines()[-_LAST_LINES:]:
         print_note(line)
@@ -166,7 +165,6 @@ def _packet_line(event: dict[str, Any], style: Style) -> str:
 
 
 def _time_with_ms(at: str) -> str:
-    """Format `at` (RFC 3339) as the local time of day with milliseconds."""
     return f"{local_clock(at)}.{at.partition('.')[2][:3]}"
 
 

@@ -90,7 +90,6 @@ def _decisions_text(module: ModuleData) -> str:
 
 
 def _print_story(session: Session, story_id: str) -> None:
-    """Fetch the failover story `story_id`, and print it with its timeline."""
     answer = session.client().story(story_id)
     session.print_answer(answer, render_story(answer.data))
 

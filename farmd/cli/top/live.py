@@ -30,9 +30,6 @@ class LiveTop:
     """The interactive screen of `farmctl top`, which redraws with each reading until the user quits."""
 
     def __init__(self, console: Console, poller: TopPoller, first: TopReading, every_s: float) -> None:
-        """Prepare a screen on `console` that shows the reading `first`, and then asks `poller`
-        every `every_s` seconds.
-        """
         self._console = console
         self._poller = poller
         self._reading = first

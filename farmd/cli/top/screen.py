@@ -194,7 +194,6 @@ def _brief_problems(reading: TopReading, width: int, room: int) -> list[Text]:
 
 
 def _cause_lines(cause: ProblemCause, width: int, most: int | None = None) -> list[Text]:
-    """Return the description of `cause`, marked by its impact and wrapped to at most `most` lines of `width`."""
     mark, style = _MARKS[cause.impact]
     title = " on ".join(filter(None, (cause.code, some_of(cause.nodes, 3))))
     lines = _wrapped(f"{title}: {cause.text}", mark, style, width)
@@ -205,7 +204,6 @@ def _cause_lines(cause: ProblemCause, width: int, most: int | None = None) -> li
 
 
 def _remedy_lines(cause: ProblemCause, width: int, most: int | None = None) -> list[Text]:
-    """Return the remedy for `cause`, dimmed and wrapped to at most `most` lines of `width`."""
     return [Text(line.plain, "dim") for line in _wrapped(cause.problem["next_step"], " →", "", width, most)]
 
 
@@ -218,7 +216,6 @@ def _no_traffic_remarks(reading: TopReading) -> Iterator[Text]:
 
 
 def _event_lines(reading: TopReading, width: int) -> list[Text]:
-    """Return a heading and one line for each of the cluster's latest events."""
     lines = [Text.assemble(("EVENTS ", "bold"), ("─" * (width - 7), "dim"))]
     for event in reading.events:
         is_today = f"{event.at:%F}" == local_clock(reading.seen.at, "%F")
@@ -230,13 +227,11 @@ def _event_lines(reading: TopReading, width: int) -> list[Text]:
 
 
 def _client_lines(reading: TopReading, width: int) -> list[Text]:
-    """Return the table of the busiest clients, or its heading and a remark if there are none."""
     clients = (reading.clients or ())[:_MOST_CLIENTS]
     address_width = max([15, *(len(client.address) for client in clients)])
     service_width = max([7, *(len(client.service) for client in clients)])
 
     def line(address: str, service: str, figures: Sequence[str], nodes: str) -> Text:
-        """Return one aligned row of the table of clients."""
         numbers = "".join(f"{figure:>7}" for figure in figures)
         return Text(f"{address:<{address_width}}  {service:<{service_width}}{numbers}  {nodes}")
 
@@ -257,13 +252,11 @@ def _client_lines(reading: TopReading, width: int) -> list[Text]:
 
 
 def _wrapped(text: str, mark: str, style: str, width: int, most: int | None = None) -> list[Text]:
-    """Wrap `text` to at most `most` lines of `width`, indented behind `mark`, which is drawn in `style`."""
     parts = textwrap.wrap(_sanitize(text), max(10, width - 3), max_lines=most, placeholder=" …", break_on_hyphens=False)
     return [Text.assemble(("   " if index else f"{mark:<3}", style), part) for index, part in enumerate(parts)]
 
 
 def _header_bar(head: Text, width: int) -> Text:
-    """Return the table heading `head` as a coloured bar that is `width` columns wide."""
     return Text(head.plain.ljust(width), "black on cyan")
 
 

@@ -28,6 +28,5 @@ class Alarm:
         self._timer = asyncio.get_running_loop().call_later(delay_s, self._ring)
 
     def _ring(self) -> None:
-        """Run the callback, now that its time has come."""
         self._at_ns = None
         self._call()

@@ -342,7 +342,6 @@ class Engine:
     # The core's commands ----------------------------------------------------------------------------------------
 
     def _execute(self, commands: list[Command]) -> None:
-        """Carry out the core's `commands`, and then schedule the next wake-up."""
         self._carry_out(commands)
         self._schedule_wakeup()
 
@@ -402,12 +401,10 @@ class Engine:
         self._execute(self._node.mark_unavailable(self._catch_up(), group, cause, count, is_commanded=is_commanded))
 
     def _emit(self, event: Event) -> None:
-        """Log `event`, and publish it to the daemon."""
         log(self._config.me.name, event.type, event.text)
         self._server.publish({"type": event.type, "text": event.text, "data": dict(event.data)})
 
     def _send(self, message: ClusterMessage, to: NodeId | None) -> None:
-        """Encrypt `message` and send it to the node `to`, or to all peers if that is None."""
         for datagram in self._channel.seal(message):
             self._transport.send(datagram, to)
 
@@ -440,7 +437,6 @@ class Engine:
             raise ENGINE_FAILED.error(cause=repr(error)) from error
 
     def _dispatch_call(self, what: str, arguments: Message) -> Message | Awaitable[Message]:
-        """Decode the daemon's call named `what`, carry it out, and return the reply."""
         call = calls.EngineCall[Any].decode(arguments, what)
         if isinstance(call, calls.StartSuccessor):
             return hand_over(self._export_state, call.path)
@@ -531,7 +527,6 @@ class Engine:
         self._execute(commands)
 
     def _report(self, now: int) -> EngineReport:
-        """Return a snapshot of the engine's state for the daemon."""
         status = self._node.status(now)
         return EngineReport(
             at_ns=now,

@@ -151,7 +151,6 @@ def _encode_warnings(warnings: tuple[Finding, ...]) -> dict[str, Any]:
 
 
 def _decode_warnings(data: dict[str, Any]) -> tuple[Finding, ...]:
-    """Rebuild the findings from the JSON that `_encode_warnings` made."""
     return tuple(map(_decode_warning, data["warnings"], data["findings"]))
 
 
@@ -168,7 +167,6 @@ def _encode_voters(voters: VoterSetStatus) -> list[Any] | None:
 
 
 def _decode_voters(data: list[Any] | None) -> VoterSetStatus:
-    """Rebuild the status of the voter set from the list that `_encode_voters` made."""
     if data is None:
         return VoterSetStatus()
     return VoterSetStatus(read_voter_set(data[0]), data[1], frozenset(map(NodeId, data[2])))

@@ -66,7 +66,6 @@ class PortCounter:
     """Counts the sockets at some local addresses and ports, whatever their buckets."""
 
     def __init__(self, ports: Mapping[Address, Iterable[range]]) -> None:
-        """Prepare to count the sockets at each address in `ports`, within its port ranges."""
         rules = []
         for address, ranges in ports.items():
             first_uncovered = 0
@@ -82,7 +81,6 @@ class PortCounter:
 
 
 def _census_rule_fields(rule: Rule) -> dict[str, object]:
-    """Return the fields of the `struct farm_census_rule` for `rule`."""
     return {
         "vip": list(mapped(rule.vip)),
         "first_port": rule.ports[0],

@@ -137,7 +137,6 @@ def _says_the_same(new: Heartbeat, old: Heartbeat) -> bool:
     """Return whether the heartbeats `new` and `old` differ only in their sequence numbers."""
 
     def heard_without_seqs(heartbeat: Heartbeat) -> list[tuple[NodeId, int, bool]]:
-        """Return the heartbeat's list of heard peers, without their sequence numbers."""
         return [(node, tag, supported) for node, tag, _, supported in heartbeat.heard]
 
     return heard_without_seqs(new) == heard_without_seqs(old) and replace(new, seq=old.seq, heard=old.heard) == old

@@ -580,6 +580,5 @@ class Node:
         return state.halted
 
     def _take_commands(self) -> list[Command]:
-        """Return the queued commands, and empty the queue."""
         commands, self._state.out = self._state.out, []
         return commands

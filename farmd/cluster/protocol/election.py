@@ -161,7 +161,6 @@ class Election:
         return not next_view(state, now_ns, view_intent, None).changes(state)
 
     def _needs_new_voter_set(self, now_ns: int, view_intent: ViewIntent) -> bool:
-        """Return whether the view's voter set differs from the one that the next view should have."""
         return self._next_voter_set(now_ns, view_intent) != self._state.view.voter_set
 
     def _stuck(self, now_ns: int) -> bool:

@@ -165,7 +165,6 @@ def _restore_filter(state: State, handover: Handover) -> None:
 
 
 def _peer(node: NodeId, known: dict[str, Any]) -> Peer:
-    """Rebuild the peer `node` from its entry `known` in a handover."""
     plain = {name: known[key] for key, name in _PLAIN_OF_PEER.items()}
     last = _unpacked(known["last"], Heartbeat)
     return Peer(node, last, last.seq if last else 0, supported_ballot=Ballot(*known["supported_ballot"]), **plain)

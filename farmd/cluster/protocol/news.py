@@ -88,7 +88,6 @@ def emit_failover(state: State, now_ns: int) -> None:
 
 
 def _emit_changes(state: State, before: View, view: View) -> None:
-    """Emit events for the drains, availability and weights in which `view` differs from the view `before`."""
     for node in sorted(view.drained - before.drained):
         state.emit(EventType.MEMBER_DRAINED, f"{state.name(node)} takes no new clients", member=node, epoch=view.epoch)
     for node in sorted(before.drained - view.drained):
@@ -109,7 +108,6 @@ def _emit_changes(state: State, before: View, view: View) -> None:
 
 
 def _emit_share_changes(state: State, before: View, view: View) -> None:
-    """Emit an event for each node that gives its share of a group to others in `view`, or has it back."""
     if not state.settings.config_id == before.config_id == view.config_id:
         return  # We do not know the names of these views' groups.
     for group, name in enumerate(state.settings.groups):

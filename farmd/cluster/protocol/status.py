@@ -66,7 +66,6 @@ class MemberStates:
         )
 
     def _peer(self, state: State, now_ns: int, node: NodeId) -> PeerStatus:
-        """Return the status of the member `node`, which may be this node itself."""
         kind, since_ns = self._since[node]
         if node == state.me:
             leased = state.opened and state.lease.deadline_ns > now_ns
@@ -116,7 +115,6 @@ def _phase(state: State, now_ns: int) -> Phase:
 
 
 def _member_state(state: State, now_ns: int, node: NodeId) -> MemberState:
-    """Return the state that `status` shows for the member `node`, such as up, joining, draining or failed."""
     peer = state.peers.get(node)
     if peer is not None and not _present(state, now_ns, peer):
         if peer.left:

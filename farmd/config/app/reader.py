@@ -64,7 +64,6 @@ def parse_app(text: str, path: Path = Path(APP_FILE)) -> AppConfig:
 
 
 def _build_worker(name: str, table: WorkerTable) -> Worker:
-    """Return the worker that the table `[worker.name]` describes."""
     signal = table.stop_signal or ("SIGINT" if _HUEY.search(table.command) else "SIGTERM")
     return Worker(name, table.command, table.instances, signal, table.stop_timeout, table.health, table.health_timeout)
 

@@ -118,7 +118,6 @@ _rule_text = lru_cache(2048)(_record_text)
 
 
 def _digest(hash_key: bytes, parts: object) -> int:
-    """Return a 64-bit BLAKE2b hash of `parts`, keyed with `hash_key`."""
     # Keyed, so that nobody learns the hash key by trying: the numbers are shown to people.
     return int.from_bytes(hashlib.blake2b(hashed_text(parts).encode(), digest_size=8, key=hash_key).digest(), "big")
 
@@ -146,7 +145,6 @@ def with_agreed(own: FarmConfig, text: str) -> FarmConfig:
 
 @cache
 def _type_adapter(field: str) -> TypeAdapter[Any]:
-    """Return the pydantic adapter that converts the `FarmConfig` field named `field` to and from JSON."""
     from pydantic import ConfigDict, TypeAdapter
 
     hint = get_type_hints(FarmConfig)[field]

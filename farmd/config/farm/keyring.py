@@ -65,7 +65,6 @@ class KeyRing:
 
 
 def _base64(data: bytes) -> str:
-    """Encode `data` as base64 text."""
     return base64.b64encode(data).decode("ascii")
 
 

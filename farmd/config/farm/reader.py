@@ -248,7 +248,6 @@ def _build_config(file: FarmFile, path: FilePath, host_name: str) -> FarmConfig:
 
 
 def _build_rule(index: int, table: RuleTable, group: int) -> Rule:
-    """Convert a `[[rule]]` table into the `Rule` with this `index`, in the group with the index `group`."""
     last = table.port[-1] if len(table.port) > 1 else None
     return Rule(index, table.name, table.vip, table.protocol, table.port[0], table.affinity, group, last)
 

@@ -385,7 +385,6 @@ def _client_limit_errors(file: FarmFile) -> Iterator[ValidationError]:
 
 
 def _port_overlap_errors(file: FarmFile) -> Iterator[ValidationError]:
-    """Yield an error for each rule whose ports overlap those of an earlier rule for the same VIP and protocol."""
     earlier_rules: dict[tuple[Address, Protocol], list[RuleTable]] = {}
     for i, rule in enumerate(file.rule):
         others = earlier_rules.setdefault((rule.vip, rule.protocol), [])
@@ -399,7 +398,6 @@ def _port_overlap_errors(file: FarmFile) -> Iterator[ValidationError]:
 
 
 def _affinity_errors(file: FarmFile) -> Iterator[ValidationError]:
-    """Yield an error for each rule that uses the affinity `packet-id` with TCP or IPv6."""
     for i, rule in enumerate(file.rule):
         if rule.affinity is not Affinity.PACKET_ID:
             continue
@@ -413,7 +411,6 @@ def _affinity_errors(file: FarmFile) -> Iterator[ValidationError]:
 
 
 def _health_port_errors(file: FarmFile) -> Iterator[ValidationError]:
-    """Yield errors if the port of `[health]` is already used by `[metrics]` or by a rule."""
     if file.health is None:
         return
     listen, listen_path = file.health.listen, ("health", "listen")

@@ -486,7 +486,6 @@ def dropped_services(before: ApplicationsConfig, after: ApplicationsConfig) -> l
 
 
 def _by_vip(rules: Iterable[Rule]) -> defaultdict[Address, list[Rule]]:
-    """Group `rules` by their VIP."""
     rules_by_vip = defaultdict(list)
     for rule in rules:
         rules_by_vip[rule.vip].append(rule)

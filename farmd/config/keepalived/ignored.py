@@ -51,5 +51,4 @@ def skip_ignored(holder: ConfStatement) -> None:
 
 
 def _normalized_value(statement: ConfStatement) -> str:
-    """Return the value of `statement`, in upper case if it names a protocol."""
     return statement.value.upper() if statement.keyword == "protocol" else statement.value

@@ -207,7 +207,6 @@ class VrrpInstances:
                     yield entry
 
     def _notify_hooks(self, holder: ConfStatement) -> Iterator[ModuleHook]:
-        """Yield a hook for each `notify` script of the instance or sync group `holder`."""
         for on in (*HookState, None):
             if (named := holder.first("notify" if on is None else f"notify_{on}")) is None:
                 continue
@@ -264,7 +263,6 @@ def _parse_vip(entry: ConfStatement) -> IPv4Interface | IPv6Interface:
 
 
 def _begins_as_master(instance: ConfStatement) -> bool:
-    """Return whether the VRRP `instance` has `state MASTER`."""
     return any(state.value == "MASTER" for state in instance.all("state"))
 
 

@@ -216,7 +216,6 @@ def _line_note(statement: ConfStatement) -> LineNote:
 
 
 def _vips(instance: NodeInstance) -> set[object]:
-    """Return the VIPs of `instance`, without their prefix lengths."""
     return {address.ip for address in instance.addresses}
 
 

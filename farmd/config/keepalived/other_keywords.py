@@ -90,7 +90,6 @@ def mark_rest(holder: ConfStatement, vips: int) -> None:
 
 
 def _explanation_for(patterns: dict[str, str], statement: ConfStatement) -> str:
-    """Return the text in `patterns` whose regular expression matches the keyword of `statement`, or ""."""
     return next((says for pattern, says in patterns.items() if re.fullmatch(pattern, statement.keyword)), "")
 
 

@@ -63,7 +63,6 @@ def routing_interfaces(instance: ConfStatement) -> Iterator[str]:
 
 
 def _is_v6(entry: ConfStatement) -> bool:
-    """Return whether the route or routing rule `entry` is for IPv6."""
     words = (word for before, word in pairwise(["", *entry.words]) if before not in ("dev", "oif", "iif"))
     return any(":" in word or word in ("inet6", "default6") for word in words)
 

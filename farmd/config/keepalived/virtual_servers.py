@@ -122,7 +122,6 @@ class VirtualServers:
         return "server-" + server.address().exploded.replace(".", "-").replace(":", "-")[-19:]
 
     def _groups(self, service: ConfStatement) -> list[ConfStatement]:
-        """Return the `virtual_server_group` blocks with the name that the virtual server `service` refers to."""
         return [group for group in self._top.all("virtual_server_group") if group.words[1:2] == service.words[2:3]]
 
     def _endpoints(self, service: ConfStatement) -> Iterator[tuple[Address, int]]:
@@ -167,7 +166,6 @@ class VirtualServers:
 
 
 def _last_value(holder: ConfStatement, default: str, *keywords: str) -> str:
-    """Return the value of the last statement in `holder` with one of `keywords`, or `default` if there is none."""
     statements = holder.all(*keywords)
     return statements[-1].value if statements else default
 

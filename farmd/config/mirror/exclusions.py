@@ -37,7 +37,6 @@ def pattern_fault(pattern: str) -> str | None:
 
 
 def _has_unclosed_bracket(part: str) -> bool:
-    """Return whether the pattern component `part` has an unescaped `[` without its `]`."""
     position = 0
     while position < len(part):
         if part[position] == "\\":

@@ -493,7 +493,6 @@ def as_text(config: MirrorConfig) -> str:
 
 
 def _toml_lines(values: MirrorConfig | Directory) -> Iterator[str]:
-    """Yield a `key = value` line for `arbiter` and for each field of `values` that is not at its default."""
     for field in fields(values):
         value = getattr(values, field.name)
         if field.name != "directories" and (value != field.default or field.name == "arbiter"):

@@ -61,7 +61,6 @@ def build_module(file: ModuleFile, folder: FilePath) -> ModuleConfig:
 
 
 def _build_rules(file: ModuleFile) -> tuple[ModuleRule, ...]:
-    """Return a rule for each `[[rule]]` and each VIP that the table covers."""
     rules = []
     for table in file.rule:
         name = f"{ports_text(table.port)}-{table.protocol}"

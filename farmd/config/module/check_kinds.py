@@ -77,7 +77,6 @@ def _url_endpoint(url: str) -> tuple[str, int]:
 
 
 def _dns_endpoint(question: str) -> tuple[str, int]:
-    """Return the host and the port, by default 53, of the server in a DNS check's target `NAME@SERVER`."""
     return host_port(question.partition("@")[2], 53)
 
 

@@ -28,7 +28,6 @@ def target_fault(check: ModuleCheck, file: str) -> Finding | None:
 
 
 def _is_host(text: str) -> bool:
-    """Return whether `text` is an IP address or a well-formed host name."""
     with suppress(ValueError):
         return bool(ip_address(text))
     with suppress(OSError, ValueError):  # The resolver also takes short forms, such as 127.1.

@@ -126,7 +126,6 @@ def _is_same_application(old: ModuleConfig, new: ModuleConfig) -> bool:
 
 
 def _has_unit(module: ModuleConfig, unit: str) -> bool:
-    """Return whether the systemd `unit` is among the services of `module`, with or without `.service`."""
     return unit.removesuffix(".service") in {service.removesuffix(".service") for service in module.services}
 
 
@@ -146,7 +145,6 @@ def _new_in_shared(old: ModuleConfig, new: ModuleConfig) -> Iterator[Append | Se
 
 
 def _commands(line: str) -> set[str]:
-    """Split the shell `line` at ` && ` into the set of its commands."""
     return set(filter(None, line.split(" && ")))
 
 

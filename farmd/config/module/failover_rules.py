@@ -223,11 +223,9 @@ class _RuleParser:
         return Comparison(name, ResourceState(word), operator == "==")
 
     def _peek(self) -> str:
-        """Return the next token without consuming it, or "" at the end."""
         return self._tokens[self._next][0] if self._next < len(self._tokens) else ""
 
     def _next_offset(self) -> int:
-        """Return the offset of the next token in the text, or the text's length at the end."""
         return self._tokens[self._next][1] if self._next < len(self._tokens) else self._end
 
     def _expect(self, expected: str) -> None:

@@ -189,7 +189,6 @@ def _group_table(module: ModuleConfig, file: FarmFile) -> GroupTable:
 
 
 def _rule_tables(module: ModuleConfig) -> Iterator[RuleTable]:
-    """Yield a `[[rule]]` table in the module's group for each rule of `module`."""
     from farmd.config.farm.schema import LimitsTable, RuleTable
 
     limits = module.client_limits and LimitsTable.model_construct(**asdict(module.client_limits))

@@ -102,7 +102,6 @@ def _seconds(text: str) -> float:
 
 
 def _ocf_root(module: ModuleConfig) -> Path:
-    """Return the `OCF_ROOT` of `module`'s environment, by default /usr/lib/ocf."""
     return Path(module.environment.get("OCF_ROOT", "/usr/lib/ocf"))
 
 
@@ -176,7 +175,6 @@ def agent_errors(module: ModuleConfig, warn: Callable[[Finding], None]) -> Itera
 
 
 def _parameter_errors(i: int, agent: OcfAgent, meta: AgentMetaData) -> Iterator[ValidationError]:
-    """Yield errors for the parameters of `agent`, the `[[ocf]]` table with index `i`, that are unknown or missing."""
     known = f"Its parameters are {listed(meta.parameters)}." if meta.parameters else "It has none."
     steps = set()
     for key, given in (("parameters", agent.parameters), ("secret_files", agent.secret_files)):

@@ -158,7 +158,6 @@ def proxy_problems(modules: Sequence[ModuleConfig]) -> Iterator[Problem]:
 
 
 def _site_problems(modules: Sequence[ModuleConfig]) -> Iterator[Problem]:
-    """Yield a problem for each host name and each port of a `[site]` that another of `modules` has, too."""
     owners = {f"port {module.proxy.port}": module.proxy.module for module in modules if module.proxy}
     for module in modules:
         if module.site is None:

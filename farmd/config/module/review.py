@@ -97,7 +97,6 @@ def check_rules(module: ModuleConfig) -> None:
 
 
 def _value_findings(module: ModuleConfig) -> Iterator[Finding]:
-    """Yield findings about a module that does nothing, is too large, or has odd values, variables or directories."""
     file = module.source
     if not (module.pair or module.vips or module.checks or module.hooks or module.timers or called_scripts(module)):
         yield file_findings.DOES_NOTHING(file=file)
@@ -119,7 +118,6 @@ def _value_findings(module: ModuleConfig) -> Iterator[Finding]:
 
 
 def _check_findings(module: ModuleConfig) -> Iterator[Finding]:
-    """Yield a finding for each check of `module` with a bad target, bad arguments or typographic characters."""
     for check in module.checks:
         if fault := build_fault(check):
             yield fault.kind(file=module.source, **fault.values)

@@ -209,16 +209,13 @@ def _unused_script_finding(path: Path, module: ModuleConfig) -> Finding | None:
 
 
 def _text_without_comments(path: Path) -> str:
-    """Return the beginning of the script `path` as text, without its comment lines."""
     return re.sub(r"(?m)^[ \t]*#.*", "", _head(path).decode(errors="replace"))
 
 
 def _head(path: Path) -> bytes:
-    """Read the first `_HEAD_BYTES` of the file `path`."""
     with path.open("rb") as file:
         return file.read(_HEAD_BYTES)
 
 
 def _entries(folder: Path) -> list[Path]:
-    """Return the sorted entries of `folder`, or an empty list if it is no directory."""
     return sorted(folder.iterdir()) if folder.is_dir() else []

@@ -86,7 +86,6 @@ def validation_errors(file: ModuleFile) -> Iterator[ValidationError]:
 
 
 def _mode_errors(table: Table, mode: ModuleMode, *place: str | int) -> Iterator[ValidationError]:
-    """Yield an error for each key of the `table` at `place` that is not allowed in `mode`."""
     for name, key in declared_keys(type(table)).items():
         if not key.modes or mode in key.modes or name not in table.model_fields_set:
             continue
@@ -97,7 +96,6 @@ def _mode_errors(table: Table, mode: ModuleMode, *place: str | int) -> Iterator[
 
 
 def _pair_errors(file: ModuleFile) -> Iterator[ValidationError]:
-    """Yield the errors in the nodes, directories and owners of a module of mode `mirror`."""
     if file.mode is not ModuleMode.MIRROR:
         return
     if file.nodes and len(set(file.nodes)) != 2:
@@ -131,7 +129,6 @@ def _pair_errors(file: ModuleFile) -> Iterator[ValidationError]:
 
 
 def _light_errors(file: ModuleFile) -> Iterator[ValidationError]:
-    """Yield the conflicts among the keys of mode `light`."""
     if file.floating and file.rule:
         yield ValidationError(("rule", 0), "a floating VIP has all ports", 'Remove the rules, or "floating".')
     if file.failback_delay and not file.failback:
@@ -155,7 +152,6 @@ def _light_errors(file: ModuleFile) -> Iterator[ValidationError]:
 
 
 def _proxy_errors(file: ModuleFile) -> Iterator[ValidationError]:
-    """Yield the errors in the mode and the rules of a module with `[proxy]`."""
     if file.proxy is None:
         return
     if file.mode is not ModuleMode.FARM:
@@ -174,7 +170,6 @@ def _has_redis_without_password(file: ModuleFile) -> bool:
 
 
 def _site_errors(file: ModuleFile) -> Iterator[ValidationError]:
-    """Yield the errors of a module with `[site]`."""
     if file.site is None:
         return
     if file.proxy:
@@ -203,7 +198,6 @@ def _application_errors(file: ModuleFile) -> Iterator[ValidationError]:
 
 
 def _agent_errors(file: ModuleFile) -> Iterator[ValidationError]:
-    """Yield the errors of the `[[ocf]]` tables."""
     names = [build_agent(table).name for table in file.ocf]
     for i, table in enumerate(file.ocf):
         if names[i] in names[:i]:
@@ -233,7 +227,6 @@ def _agent_errors(file: ModuleFile) -> Iterator[ValidationError]:
 
 
 def _check_errors(file: ModuleFile) -> Iterator[ValidationError]:
-    """Yield the errors of the `[[check]]` tables."""
     names: set[str] = set()
     for i, table in enumerate(file.check):
         targets = check_targets(table)
@@ -275,7 +268,6 @@ def _check_errors(file: ModuleFile) -> Iterator[ValidationError]:
 
 
 def _rule_errors(file: ModuleFile) -> Iterator[ValidationError]:
-    """Yield the first syntax error in the failover rules."""
     try:
         parse_rules(file.failover, has_peer=file.mode is ModuleMode.MIRROR)
     except RuleError as error:

@@ -164,7 +164,6 @@ def _top_lines(module: ModuleConfig) -> list[str]:
 
 
 def _table_lines(header: str, *parts: Mapping[str, object]) -> list[str]:
-    """Return an empty line, `header`, and a line for each key in `parts`."""
     return ["", header, *(f"{key_text(name)} = {inline(value)}" for keys in parts for name, value in keys.items())]
 
 

@@ -111,7 +111,6 @@ class _TreeReader:
         parser.CharacterDataHandler = self._on_text
 
     def _validation_error(self, cause: str, next_step: str) -> XmlError:
-        """Return an XmlError at the parser's current position."""
         return XmlError(self.parser.CurrentLineNumber, self.parser.CurrentColumnNumber + 1, cause, next_step)
 
     def _on_doctype(self, name: str, system: str | None, public: str | None, subset: bool) -> None:
@@ -141,11 +140,9 @@ class _TreeReader:
         self._open.append(element)
 
     def _on_end_tag(self, _: str) -> None:
-        """Close the innermost open element."""
         self._open.pop()
 
     def _on_text(self, text: str) -> None:
-        """Append `text` to the innermost open element, and record the line on which its text begins."""
         element = self._open[-1]
         if not element.text:
             element.text_line = self.parser.CurrentLineNumber
@@ -223,7 +220,6 @@ def _add_missing_elements(root: SafeElement, macros: Sequence[str]) -> None:
 
 
 def _mode(service: SafeElement) -> str:
-    """Return the `mode` attribute of the `<service>` element in its canonical spelling."""
     return spellings.word(service.attributes.get("mode", ""))
 
 

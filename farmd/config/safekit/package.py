@@ -181,5 +181,4 @@ def _safe_entry_path(package: Path, name: str) -> PurePosixPath:
 def _package_error(
     package: Path, cause: str, step: str = "Get the package again from where it came from."
 ) -> ConfigError:
-    """Return a ConfigError about the file `package`."""
     return ConfigError.of_file(package, cause, step)

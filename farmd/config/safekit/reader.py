@@ -115,7 +115,6 @@ def _vocabulary_errors(tree: SafeElement) -> list[XmlError]:
 
 
 def _unknown_word_error(element: SafeElement, word: str, known: tuple[str, ...], cause: str) -> XmlError:
-    """Return the error for an unknown tag or attribute `word` at `element`, with a suggestion from `known`."""
     otherwise = f"It can have {', '.join(known)}." if known else "Remove it."
     older = " Remove it if it is of an older version of SafeKit." * bool(known)
     return element.validation_error(cause, suggestion(word, known, otherwise) + older)
@@ -171,7 +170,6 @@ class _UserconfigReader:
         return config
 
     def _variables(self, user: SafeElement | None) -> Iterator[tuple[str, str]]:
-        """Yield the name and value of each `<var>` in the `<user>` element, for the scripts' environment."""
         for variable in () if user is None else user.children_named("var"):
             if not variable.attributes.get("name"):
                 self._add_error(variable, "a <var> has no name", 'Write <var name="..." value="..."/>.')
@@ -180,7 +178,6 @@ class _UserconfigReader:
     # -- who gets which client --------------------------------------------------------------------------------------
 
     def _vips(self) -> Iterator[Address]:
-        """Yield the valid address of each `<virtual_addr>`."""
         for element in self._service.walk():
             if element.name == "virtual_addr":
                 address = self._address_attribute(element, "addr")
@@ -213,7 +210,6 @@ class _UserconfigReader:
             )
 
     def _ports(self, element: SafeElement) -> range:
-        """Return the `port` attribute of the `<rule>` `element` as a range of one port."""
         port = self._integer_attribute(element, "port", 0, 1, ALL_PORTS[-1])
         return range(port, port + 1)
 
@@ -355,7 +351,6 @@ class _UserconfigReader:
     # -- values -----------------------------------------------------------------------------------------------------
 
     def _add_error(self, element: SafeElement, cause: str, next_step: str) -> None:
-        """Record an error at the place of `element`."""
         self._validation_errors.append(element.validation_error(cause, next_step))
 
     def _is_empty(self, element: SafeElement, name: str) -> bool:
@@ -446,7 +441,6 @@ class _UserconfigReader:
 
 
 def _split_list(text: str) -> tuple[str, ...]:
-    """Split `text` at commas and white space."""
     return tuple(word for word in re.split(r"[,\s]+", text) if word)
 
 

@@ -121,7 +121,6 @@ class _ApacheFiles:
     """Follows Include, Define and ServerRoot, which take effect while the files are read."""
 
     def __init__(self, root: Path, environment: Mapping[str, str]) -> None:
-        """Start with `root` as ServerRoot, and with the variables of `environment` defined."""
         self.root = root
         self._defined = dict(environment)
 
@@ -145,7 +144,6 @@ class _ApacheFiles:
                         yield name, words
 
     def _split_directive(self, line: str) -> list[str]:
-        """Split a `line` into the directive's lower-case name and its unquoted arguments, with `${NAME}` expanded."""
         line = re.sub(r"\$\{(\w+)\}", lambda variable: self._defined.get(variable[1], variable[0]), line)
         words = list(map(unquoted, _WORD.findall(line.rpartition(">")[0] if line.startswith("<") else line)))
         return [words[0].lower(), *words[1:]] if words else []

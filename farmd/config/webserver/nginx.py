@@ -120,7 +120,6 @@ def _site(server: _Block, main_logs: list[list[str]], main_root: list[list[str]]
 
 
 def _logs(directives: list[list[str]], variables: Mapping[str, str], prefix: Path) -> list[SiteLog]:
-    """Convert the arguments of `access_log` `directives` to logs, with `variables` expanded and paths from `prefix`."""
     logs = []
     for target, *parameters in directives:
         if target == "off":
@@ -137,17 +136,14 @@ def _logs(directives: list[list[str]], variables: Mapping[str, str], prefix: Pat
 
 
 def _expand_variables(text: str, variables: Mapping[str, str]) -> str:
-    """Replace each `$name` in `text` that `variables` has by its value."""
     return _VARIABLE.sub(lambda match: variables.get(match[1], match[0]), text)
 
 
 def _blocks(block: _Block, name: str) -> _Block:
-    """Return the directives called `name` that stand directly in `block`, and have a block of their own."""
     return [directive for directive in block if directive.name == name and directive.block]
 
 
 def _locations(block: _Block) -> Iterator[_NginxDirective]:
-    """Yield every `location` in `block`, also the nested ones."""
     for location in _blocks(block, "location"):
         if location.words:
             yield location
@@ -155,12 +151,10 @@ def _locations(block: _Block) -> Iterator[_NginxDirective]:
 
 
 def _direct_arguments(block: _Block, *names: str) -> list[list[str]]:
-    """Return the arguments of each directive called one of `names` that stands directly in `block`."""
     return [directive.words for directive in block if directive.name in names and directive.words]
 
 
 def _nested_arguments(block: _Block, *names: str) -> list[list[str]]:
-    """Return the arguments of each directive called one of `names` in `block`, at any depth."""
     return _direct_arguments(block, *names) + [
         words for directive in block for words in _nested_arguments(directive.block, *names)
     ]

@@ -51,7 +51,6 @@ def templates_by_mode(catalogue: CatalogueData) -> list[dict[str, Any]]:
 
 
 def _title(name: str, catalogue: CatalogueData) -> tuple[str, str]:
-    """Split the description of the template `name` into its title and its remark."""
     title, _, remark = catalogue["modules"][name].partition(": ")
     return (title if title == name else title[:1].upper() + title[1:]), remark
 

@@ -101,7 +101,6 @@ def describe_endpoints(rules: Sequence[RuleData]) -> str:
 
 
 def _ports(rules: Sequence[RuleData]) -> str:
-    """Describe the ports of `rules` in one phrase, with the protocol of those that are not TCP."""
     if any(rule["ports"] == "any" for rule in rules):
         return say("overview.any_port")
     ports = (rule["ports"] + ("" if rule["protocol"] == "tcp" else f"/{rule['protocol']}") for rule in rules)

@@ -99,7 +99,6 @@ def _is_needed(seen: Seen, member: MemberData) -> bool:
 
 
 def _if_it_fails(seen: Seen, member: MemberData) -> Statement:
-    """Return the statement on what would happen to clients if the node `member` failed."""
     if _is_needed(seen, member):
         return Statement("copies1", "warn", say("nodepage.if_fails_unserved"), no_spare_vote(seen))
     if member["role"] == Role.WITNESS:
@@ -120,7 +119,6 @@ def _if_it_fails(seen: Seen, member: MemberData) -> Statement:
 
 
 def _next_step(seen: Seen, member: MemberData) -> Statement:
-    """Return the statement on what the user should do next about the node `member`."""
     name, state = member["name"], member["state"]
     status = seen.of(name)
     if status is None:
@@ -178,7 +176,6 @@ def _ago(seconds: float | None) -> str:
 
 
 def _usage_text(used: float, whole: float) -> str:
-    """Describe `used` of `whole` bytes in gigabytes and percent."""
     return say("nodepage.used", used=f"{used / 1e9:.1f}", all=f"{whole / 1e9:.1f}", share=f"{100 * used / whole:.0f}")
 
 

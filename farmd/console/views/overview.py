@@ -399,5 +399,4 @@ def node_href(name: str) -> str:
 
 
 def _names(members: list[MemberData]) -> str:
-    """Return the names of `members` as one text, abbreviated if there are many."""
     return abbreviated_list([member["name"] for member in members])

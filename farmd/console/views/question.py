@@ -197,7 +197,6 @@ def with_prediction(seen: Seen, asked: OrderQuestion, preview: Preview, predicte
 
 
 def _shares(seen: Seen, weights: Mapping[str, int]) -> tuple[Slab, ...]:
-    """Return a cell for each serving node, with its percentage of the total of `weights`."""
     node_weights, whole = (weights.get(member["name"]) for member in seen.nodes), sum(weights.values())
     return tuple(
         Slab("serves", f"{100 * weight / whole:.0f} %") if weight else Slab("", say("state.no_clients"))

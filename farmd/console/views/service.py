@@ -107,7 +107,6 @@ def _data_statement(seen: Seen, service: Service) -> Statement:
 
 
 def _next_step(seen: Seen, service: Service, health: ServiceVerdict) -> Statement:
-    """Return the statement on what the user should do next about `service`, or that there is nothing to do."""
     if (replicas := replica_pair(seen, service.name)) is not None and replicas.silent:
         detail = say("module.starts_by_itself" if replicas.newest_away else "nodepage.switch_on_detail")
         if service.kind is ServiceKind.MIRROR and not replicas.primary:
@@ -281,7 +280,6 @@ def held_deletions(seen: Seen, service: Service) -> list[dict[str, Any]]:
 
 
 def _remarks(seen: Seen, service: Service, node: str) -> Iterator[str]:
-    """Yield a reminder if the module `service` is paused on `node`, and one if it does not start at boot there."""
     if (module := seen.module(service.name, node)) is not None:
         if module.get("paused"):
             yield say("module.paused")

@@ -45,7 +45,6 @@ def files_statement(seen: Seen) -> Statement:
 
 
 def _copies(seen: Seen) -> list[tuple[str, SharedPathData]]:
-    """Return (node, its status of a shared path) for each shared path on each node that answered."""
     copies = []
     for member in seen.nodes:
         status = seen.of(member["name"])

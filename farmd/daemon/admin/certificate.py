@@ -55,7 +55,6 @@ class ServerCertificate(Controller):
         return StepResult()
 
     def _log_renewal(self, *, is_renewed: bool) -> None:
-        """Emit the event `certificate.renewed` if `is_renewed`."""
         if is_renewed:
             self._emit("certificate.renewed", f"this node has a new certificate for {self._address}")
 

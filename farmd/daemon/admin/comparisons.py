@@ -165,12 +165,10 @@ def _has_planned_work(cluster: ClusterDiagnosis) -> bool:
 
 
 def _are_nodes_up(cluster: ClusterDiagnosis, mirror: str) -> bool:
-    """Return whether no node of the module `mirror` is drained or away."""
     pair = cluster.view.get("pairs", {}).get(mirror, ())
     return all(member["state"] == MemberState.UP for member in cluster.view["members"] if member["name"] in pair)
 
 
 def _is_copying(cluster: ClusterDiagnosis) -> bool:
-    """Return whether a comparison or a resync of any mirror runs."""
     agents = (cast(AgentStatus, agent) for status in cluster.statuses.values() for agent in status.get("mirrors", ()))
     return any(agent.get("resync") or (agent.get("job") or {}).get("state") == "running" for agent in agents)

@@ -137,7 +137,6 @@ class Drills(Controller):
         return Operation(accepted=True, text=f"{module} goes from {primary} to {standby} and back")
 
     def _refuse_if_running(self, module: str) -> None:
-        """Refuse a drill of `module` if another drill is running already."""
         if self._asked is not None:
             raise DRILL_RUNNING.error(module=module, running=self._asked.module)
 
@@ -293,17 +292,14 @@ class Drills(Controller):
 
 
 def _swap_path(module: str) -> str:
-    """Return the API path of the timed switchover of `module`."""
     return f"/v1/drills/{quote(module, safe='')}/swap"
 
 
 def _states(statuses: Mapping[str, ModuleData]) -> dict[str, tuple[str, str]]:
-    """Return a module's state and readiness by node, from its status on each node."""
     return {node: (data["state"], data["readiness"]) for node, data in statuses.items()}
 
 
 def _describe_states(states: Mapping[str, tuple[str, str]]) -> str:
-    """Describe a module's state and readiness on each node in words, for a message."""
     description = ", ".join(
         f"{name} is {state_word(state)} ({readiness})" for name, (state, readiness) in states.items()
     )
@@ -334,7 +330,6 @@ class TimedSwaps(Controller):
     """
 
     def __init__(self, config: FarmConfig, modules: ModulesHere, nodes: ClusterNodes) -> None:
-        """Declare the routes that start a timed switchover of one of this node's `modules`, and return its timing."""
         super().__init__()
         self.name = "timed swaps"
         path = "/v1/drills/{module}/swap"

@@ -71,7 +71,6 @@ class NodeSeries:
 
 
 def _max_by_node(moments: list[NodeNumbers]) -> NodeNumbers:
-    """Return each node's greatest number among the samples `moments`."""
     if all(moment is moments[0] for moment in moments):
         return moments[0]  # Reuse the object to save memory: shares seldom change, and a large farm has many.
     names = {name for moment in moments for name in moment}

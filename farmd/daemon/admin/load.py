@@ -19,7 +19,6 @@ class ServerLoad(Controller):
     """Reports the load, memory and disk of the whole server, for its page in the console."""
 
     def __init__(self, state_dir: Path) -> None:
-        """Report the disk use of the file system that holds `state_dir`."""
         super().__init__()
         self.name = "machine"
         self._state_dir = state_dir
@@ -29,7 +28,6 @@ class ServerLoad(Controller):
         return ControllerStatus([self._read_machine_data()])
 
     def _read_machine_data(self) -> MachineData:
-        """Read this server's uptime, load, memory and disk use, and its versions of farmd and the kernel."""
         memory = dict(line.split(":", 1) for line in _MEMORY.read_text().splitlines())
         disk = shutil.disk_usage(self._state_dir if self._state_dir.exists() else "/")
         return MachineData(

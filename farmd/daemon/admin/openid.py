@@ -123,7 +123,6 @@ class OpenIdRoutes(Controller):
         return {"text": owners.render(await self._store_ownerships(received))}
 
     async def _store_ownerships(self, more: Ownerships) -> Ownerships:
-        """Add `more` to the account ownerships on this node's disk, and return all of them."""
         async with self._saving:
             try:
                 stored = owners.parse(self._file.read_text())

@@ -150,7 +150,6 @@ class Operations(Controller):
         return ControllerStatus(data, self._findings())
 
     def _findings(self) -> list[Finding]:
-        """Return the findings about the open operations."""
         findings = []
         for record in self.book.open:
             findings += book.findings_about(record, time.time(), has_lock=self._has_lock(record))
@@ -493,7 +492,6 @@ class Operations(Controller):
         return record
 
     async def _is_running(self, record: OperationRecord) -> bool:
-        """Return whether a process on this node runs the operation `record`."""
         return await asyncio.to_thread(is_operation_running, self.log_of(record)) or await self._launcher.runs(_PROCESS)
 
     def log_of(self, record: OperationRecord) -> Path:

@@ -151,6 +151,5 @@ class MirrorRenewal(Controller):
         return step
 
     async def _get(self, node: str, path: str) -> Mapping[str, Any]:
-        """Send a GET request for the API path `path` to `node`, and return the answer's data."""
         data: Mapping[str, Any] = (await self._nodes.call(node, "GET", path)).data
         return data

@@ -131,7 +131,6 @@ class Stories(Controller):
             self._after = int(saved["after"])
 
     def _save_drafts(self) -> None:
-        """Save the unfinished stories and the position in the event log, for the next farmd."""
         if drafts := [asdict(draft) for draft in self._book.drafts]:
             with suppress(OSError):
                 self._folder.mkdir(parents=True, exist_ok=True)
@@ -265,7 +264,6 @@ class Stories(Controller):
         return next((other for other in stories if other["id"] == story["id"]), story), stories
 
     async def _own_stories(self) -> list[StoryData]:
-        """Return this node's stored stories, and those that go on."""
         drafts = self._book.drafts
         health = await self._current_diagnosis(ask=False) if drafts else None
         ongoing = {draft.ident: await self._narrate(draft, health, ask=False) for draft in drafts}
@@ -514,7 +512,6 @@ class Stories(Controller):
                 old.unlink(missing_ok=True)
 
     def _story_files(self) -> list[Path]:
-        """Return the files of the stored stories, oldest first."""
         return sorted(self._folder.glob("*.json"), key=lambda path: _first_event_id(path.stem))
 
     def _stored_stories(self) -> list[StoryData]:
@@ -625,7 +622,6 @@ async def diagnose_cluster(nodes: ClusterNodes, own: FarmStatus) -> ClusterDiagn
 
 
 async def _status_of(nodes: ClusterNodes, node: str) -> FarmStatus | str:
-    """Return the status of `node`, or the cause as text if the node does not answer."""
     try:
         return cast(FarmStatus, (await nodes.call(node, "GET", "/v1/status", within_s=_ANSWER_S)).data)
     except FarmError as error:
@@ -643,7 +639,6 @@ def _describe_verdict(health: ClusterDiagnosis) -> str:
 
 
 def _now_ms() -> int:
-    """Return the Unix time in milliseconds."""
     return time.time_ns() // 1_000_000
 
 
@@ -665,12 +660,10 @@ def _ends_by_return(story: StoryData, node: str) -> bool:
 
 
 def _is_about_nodes(story: StoryData) -> bool:
-    """Return whether `story` is about nodes, and not about a module."""
     return story["about"] == ", ".join(story["nodes"])
 
 
 def _without_timeline(story: StoryData) -> StoryData:
-    """Return a copy of `story` without its timeline."""
     return {**story, "rows": []}
 
 

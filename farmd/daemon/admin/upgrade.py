@@ -92,7 +92,6 @@ class PackageUpgrade(Controller):
         return StepResult()
 
     async def _upgrades_all(self) -> bool:
-        """Return whether this node runs an upgrade of all nodes."""
         return await asyncio.to_thread(is_operation_running, self._folder / _PROGRESS)
 
     def _emit_end(self, record: OperationLog) -> None:

@@ -142,7 +142,6 @@ class Uploads(Controller):
 
 
 def _is_upload(record: OperationRecord) -> bool:
-    """Return whether the operation `record` deploys an uploaded archive."""
     return record.kind in (_KIND, _STACK_KIND) and bool(record.order.get("archive"))
 
 

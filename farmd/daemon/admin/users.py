@@ -164,7 +164,6 @@ class Users(Controller):
 
 
 def _steps(old: Account | None, new: Account) -> tuple[PlanStep, ...]:
-    """Return the steps from the account `old` to `new`."""
     if old is None or not old.is_there:
         return (PlanStep("add-user", f"{new.name} may {_rights(new)}"),)
     steps = []
@@ -184,7 +183,6 @@ def _rights(account: Account) -> str:
 
 
 def _described(account: Account) -> dict[str, Any]:
-    """Return `account` as the API shows it, without its secret."""
     limits = account.limits
     return {
         "name": account.name,

@@ -228,7 +228,6 @@ class VerdictKeeper(Controller):
         self._next_round_s = time.monotonic() + (pause_s if self._watch.is_settled else 0)
 
     async def _send_verdict(self, node: str, body: Mapping[str, Any]) -> None:
-        """Send the verdict in `body` to `node`, ignoring a failure."""
         with suppress(FarmError):  # The next round tries again.
             await self._nodes.call(node, "POST", "/v1/verdict/report", body, within_s=_ANSWER_S)
 
@@ -239,11 +238,9 @@ class VerdictKeeper(Controller):
             self._file.try_write(told)
 
     def _cache_verdict(self, verdict: ClusterVerdict) -> None:
-        """Cache the cluster's `verdict` for `_VALID_S` seconds."""
         self._verdict, self._valid_until_s = verdict, time.monotonic() + _VALID_S
 
     def _cached_verdict(self) -> ClusterVerdict | None:
-        """Return the cached verdict of the cluster, or None if there is none or it has expired."""
         return self._verdict if time.monotonic() < self._valid_until_s else None
 
     def _is_healthy(self) -> bool:

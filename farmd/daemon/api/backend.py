@@ -100,7 +100,6 @@ class ServerBackend:
         return with_controllers(empty_status, statuses)
 
     async def _show_controllers(self) -> dict[str, ControllerStatus]:
-        """Return the status of each of the daemon's controllers, by controller name."""
         controllers = tuple(self._daemon.controllers)
         statuses = await asyncio.gather(*(controller.show() for controller in controllers))
         return {controller.name: status for controller, status in zip(controllers, statuses, strict=True)}

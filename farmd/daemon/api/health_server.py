@@ -143,7 +143,6 @@ class HealthServer:
         await response(scope, receive, send)
 
     async def _answer(self, request: Request) -> Response:
-        """Return 200 or 503 for the health URL in `request`, with the reason as text or, if asked for, as JSON."""
         if request.method not in ("GET", "HEAD"):
             return PlainTextResponse("use GET or HEAD\n", 405, {"Allow": "GET, HEAD"})
         result = await self._checks.health_at(request.url.path)

@@ -103,7 +103,6 @@ def _schema(hint: Any, schemas: dict[str, Any]) -> dict[str, Any]:
 
 
 def _operation(route: ApiRoute) -> dict[str, Any]:
-    """Return the OpenAPI operation object of `route`, tagged as internal."""
     names = _PARAMETER.findall(route.path)
     operation: dict[str, Any] = {
         "operationId": re.sub(r"\W+", "-", route.method.lower() + _PARAMETER.sub(r"\1", route.path)),

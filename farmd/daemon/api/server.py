@@ -137,7 +137,6 @@ def build(
 
     @cache  # Cached, because callers without a pass may ask for it as often as they like.
     def description() -> bytes:
-        """Return the OpenAPI document of all routes as JSON."""
         return json.dumps(describe(paths)).encode()
 
     async def described() -> Response:
@@ -320,13 +319,11 @@ class _Api:
     def _envelope(
         self, kind: str, data: Mapping[str, Any], status: int = 200, headers: Mapping[str, str] | None = None
     ) -> Response:
-        """Return a JSON response with `data` in the API's envelope, which names this node and its warnings."""
         warnings = self._backend.warnings()
         return JSONResponse(envelope(kind, data, node=self._backend.name, warnings=warnings), status, headers)
 
 
 def _is_from_admin(request: Request) -> bool:
-    """Return whether `request` has been authenticated as an administrator's."""
     return getattr(request.state, "caller", ANONYMOUS).role is AccessRole.ADMIN
 
 

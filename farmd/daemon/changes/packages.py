@@ -71,7 +71,6 @@ def files_of(body: PackageBody, farm_toml: Path) -> Mapping[str, StoredFile]:
 
 @contextmanager
 def _open_package(body: PackageBody) -> Iterator[SentPackage]:
-    """Decode the package in `body` into a temporary folder, and yield it with its explanation and macros."""
     macros = body.macros or {}
     try:
         data = base64.b64decode(body.package, validate=True)

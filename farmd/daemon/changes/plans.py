@@ -111,7 +111,6 @@ def _risks_without_majority(draft: RevisionDraft) -> Iterator[Risk]:
 
 
 def _sentences(finding: Finding) -> str:
-    """Return the text and the remedy of the warning `finding` on one line."""
     remedy = "; ".join(line.strip() for line in finding.remedy.splitlines())
     return ". ".join(filter(None, (finding.text, remedy)))
 

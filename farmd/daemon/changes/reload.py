@@ -106,7 +106,6 @@ class Reloader:
         return True
 
     def _store_config(self, newest: KeyedConfig) -> None:
-        """Store the configuration `newest` on the disk, and write the filter's tables for it."""
         self._configs.store.keep(newest)
         self._write_filter(newest)
 

@@ -111,5 +111,4 @@ def _returning_nodes(old: ClusterFiles, new: ClusterFiles, archive: RevisionArch
 
 
 def _node_names(files: ClusterFiles) -> set[str]:
-    """Return the names of the nodes in the farm.toml of `files`."""
     return {member["name"] for member in tables(files.farm_toml)["member"]}

@@ -160,7 +160,6 @@ def _drops_no_member(change: Proposal) -> None:
 
 
 def _brings_no_removed_member_back(change: Proposal) -> None:
-    """Refuse a change that adds a node which an earlier change has removed."""
     if change.returning:
         raise MEMBER_WAS_REMOVED.error(names=change.returning)
 

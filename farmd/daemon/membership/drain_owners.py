@@ -116,7 +116,6 @@ class DrainOwners(Controller):
         return owners == {owner}
 
     def _write_note(self, member: str, owner: str) -> None:
-        """Store on this node that `owner` drains `member`."""
         self._notes = self._notes | {member: DrainNote(owner[:_LONGEST_OWNER], utc_text())}
         self._noted_s[member] = time.monotonic()
         self._file.try_write(self._notes)
@@ -136,5 +135,4 @@ class DrainOwners(Controller):
 
 
 def _path(member: str) -> str:
-    """Return the URL path of a node's note on the drain of `member`."""
     return f"/v1/drain-owners/{quote(member, safe='')}"

@@ -271,12 +271,10 @@ class Departure:
         return None
 
     def _abandon(self, why: FarmError) -> None:
-        """Give up the departure, and emit an event that says `why` this node stays."""
         self._remove_mark()
         self._emit(EventType.LEAVE_FAILED, f"{self._config.me.name} stays in the cluster: {why.cause}", event_of(why))
 
     def _remove_mark(self) -> None:
-        """Delete the file that marks a pending departure."""
         self._written = ""
         with suppress(OSError):  # A mark left over does no harm: no view names that departure any more.
             self._mark.unlink()

@@ -36,7 +36,6 @@ def with_seen(days: PausesByDay, today: date, seen: SeenPauses) -> PausesByDay:
 
 
 def _decode(text: str) -> PausesByDay:
-    """Parse the JSON `text` of the state file into pauses by day."""
     return {date.fromisoformat(day): SeenPauses(*map(int, numbers)) for day, numbers in json.loads(text).items()}
 
 
@@ -46,7 +45,6 @@ def _encode(days: PausesByDay) -> str:
 
 
 def _longest(by_day_ns: Mapping[date, int]) -> PauseData:
-    """Return the longest of the pauses in `by_day_ns`, rounded up to milliseconds, with its day."""
     day = max(by_day_ns, key=by_day_ns.__getitem__)
     return PauseData(milliseconds=-(-by_day_ns[day] // 1_000_000), day=str(day))
 

@@ -191,7 +191,6 @@ class TiebreakerController(Controller):
         return "the tiebreaker refuses writes" if self._write_error else ""
 
     def _open_store(self) -> RegisterStore:
-        """Open the tiebreaker's store with the cluster's credentials."""
         return RenewingStore(self._config.tiebreaker, self._config.path.with_name(CREDENTIALS))
 
     async def show(self) -> ControllerStatus:
@@ -331,7 +330,6 @@ class TiebreakerController(Controller):
 
 
 def _vote_register_name(config: FarmConfig) -> str:
-    """Return the name of the register that holds the tiebreaker's vote for this cluster."""
     return f"{config.farm}-third-vote"
 
 
@@ -370,13 +368,11 @@ class Marks:
 
     @staticmethod
     def _fingerprint_in(held: StoredValue) -> str:
-        """Return the key fingerprint in the stored record `held`, or "" if it has none."""
         data = json.loads(held.data or b"{}")
         return str(data.get("keys", "")) if isinstance(data, dict) else ""
 
 
 def _key_fingerprint(key: bytes) -> str:
-    """Return a short fingerprint of `key` for the vote's record."""
     return hashlib.sha256(b"third vote" + key).hexdigest()[:16]
 
 

@@ -547,7 +547,6 @@ class Mirrors(Controller):
         return status
 
     def _will_start(self, name: str) -> bool:
-        """Return whether farmd is about to start the agent of the mirror `name`."""
         if (module := self._modules.get(name)) is not None and not self._is_wanted(name):
             return not module.explains()
         return self._is_wanted(name) and not self._process(name).failure
@@ -608,11 +607,9 @@ class Mirrors(Controller):
         return self._is_marked(name, WANTED)
 
     def _is_marked(self, name: str, file: str) -> bool:
-        """Return whether the marker `file` exists in the folder of the mirror `name`."""
         return (self._folder / name / file).exists()
 
     def _set_wanted(self, name: str, *, wanted: bool) -> None:
-        """Record on the disk whether the mirror `name` is meant to run."""
         self._set_marker(name, WANTED, is_set=wanted)
 
     def _set_marker(self, name: str, file: str, *, is_set: bool) -> None:

@@ -67,7 +67,6 @@ class RegisterMonitor(Controller):
         return StepResult([finding for findings in findings_by_voter for finding in findings])
 
     async def _check_voter(self, voter: Member) -> list[Finding]:
-        """Return a finding for each mirror module if the register service of `voter` is unreachable or unusable."""
         me, peer, modules = self._me, voter.name, self._modules
         if peer != me and await refusal(voter.addresses[0], REGISTER_PORT, _ANSWER_S) is not None:
             return [

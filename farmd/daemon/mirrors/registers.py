@@ -48,7 +48,6 @@ class Registers(Controller):
     tolerates = ()
 
     def __init__(self, config: FarmConfig, keys: Path, launcher: Launcher, emit: EmitEvent) -> None:
-        """Prepare the process that serves the mirrors' primary records (registers), with the keys below `keys`."""
         super().__init__(emit)
         self._me = config.me.id
         self._address = str(config.me.addresses[0])

@@ -149,7 +149,6 @@ def mirror_finding(status: AgentStatus, *, has_module: bool = False) -> Finding 
 
 
 def _agents_finding(status: AgentStatus) -> Finding:
-    """Return the finding for the trouble that the agent itself reports in `status`."""
     mirror, cause, is_primary = status["name"], status["trouble"], status["role"] == "primary"
     if is_primary and not status["serving"]:
         return MIRROR_TROUBLE_SUSPENDED(mirror=mirror, trouble=cause, why=status["why"])
@@ -173,7 +172,6 @@ def _is_damaged(status: AgentStatus) -> bool:
 
 
 def _is_secondary_full(status: AgentStatus) -> bool:
-    """Return whether `status` is a primary's, and says that the standby's disk is full."""
     return bool(status["role"] == "primary" and status.get("peer", {}).get("full"))
 
 

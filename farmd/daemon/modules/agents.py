@@ -358,11 +358,9 @@ class OcfAgents(Controller):
         self._record_state(end.agent, ResourceState.UP if end.is_good else ResourceState.DOWN, end.text)
 
     def _record_state(self, agent: OcfAgent, state: ResourceState, text: str) -> None:
-        """Record the `state` of `agent` for the module's status, with the explanation `text`."""
         self._seen[agent.name] = CheckData(resource=f"ocf.{agent.name}", state=state, text=text)
 
     def _emit_about(self, kind: str, text: str) -> None:
-        """Emit an event of `kind` whose text is the module's name followed by `text`."""
         self._emit(kind, f"{self._module.name} {text}", {"module": self._module.name})
 
 

@@ -171,7 +171,6 @@ class ModuleBackups:
         return is_due and not self._record.is_held
 
     async def _peer_status(self) -> ModuleData | None:
-        """Return the module's status on its other node, or None if that does not answer."""
         with suppress(FarmError):
             answer = await self._nodes.call(self._peer, "GET", module_path(self._module), within_s=_ASK_S)
             return cast(ModuleData, answer.data)
@@ -240,5 +239,4 @@ class ModuleBackups:
 
 
 def _is_cloning(module: ModuleData | None) -> bool:
-    """Return whether a drill or a backup runs on the node whose status of the module is `module`."""
     return bool(module and "trial" in module and module["trial"]["running"])

@@ -107,5 +107,4 @@ def _package_list_mtimes() -> list[int]:
 
 
 def _digest(*parts: object) -> str:
-    """Return a short hash of the `repr` of `parts`."""
     return hashlib.sha256(repr(parts).encode()).hexdigest()[:16]

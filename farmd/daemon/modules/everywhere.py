@@ -66,7 +66,6 @@ class ModuleEverywhere(Controller):
         return Prepared(plan, partial(self._order, module, "start", (list(states),), away, request.state.caller))
 
     async def _states(self, name: str) -> tuple[dict[str, ModuleData], list[str]]:
-        """Return the status of the module `name` by node, and those of its nodes that do not answer."""
         modules = {module.name: module for module in self._config.modules}
         if name not in modules:
             raise NO_SUCH_MODULE.error(module=name, known=", ".join(modules) or "none")

@@ -99,7 +99,6 @@ class ApplicationFence(Controller):
         return LocalPrograms()
 
     def _bridges(self) -> frozenset[int]:
-        """Return the indices of the interfaces behind which the modules' containers are."""
         prefixes = tuple(filter(None, (supervisor.workload.bridge_prefix for supervisor in self._supervisors)))
         return frozenset(
             index for index, name in (socket.if_nameindex() if prefixes else ()) if name.startswith(prefixes)

@@ -211,7 +211,6 @@ class WrittenFiles:
     """The files that a module has written outside its mirror: the latest few of each folder."""
 
     def __init__(self, file: Path, emit: EmitWithCause) -> None:
-        """Load the list of written files that an earlier farmd saved in `file`."""
         self.has_news = False
         """Whether a file was written in a folder that `current` has not reported yet."""
         self._reported: set[str] = set()
@@ -259,7 +258,6 @@ class WrittenFiles:
         return [path for path, _ in files]
 
     def _recorded_files(self) -> list[WrittenFile]:
-        """Return the path and inode of each recorded file."""
         return [entry for files in self._by_folder.values() for entry in files.items()]
 
     def _record_file(self, path: str, inode: int) -> None:
@@ -275,7 +273,6 @@ class WrittenFiles:
             del self._by_folder[list(self._by_folder)[_MOST_FOLDERS // 2]]
 
     async def _watch(self, scope: WriteScope) -> None:
-        """Run the fanotify helper for `scope` as root, and record each written file that it reports."""
         argv, pipe = writes.as_root(writes.__name__, "watch", json.dumps(asdict(scope))), asyncio.subprocess.PIPE
         with suppress(OSError):  # The next check tries again.
             process = await asyncio.create_subprocess_exec(*argv, stdin=pipe, stdout=pipe, stderr=pipe)

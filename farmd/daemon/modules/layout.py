@@ -187,7 +187,6 @@ class MirrorChange:
         return False
 
     def _record_status(self, status: AgentStatus) -> None:
-        """Record the role and the layout from the agent's `status`."""
         if self._is_primary != (status["role"] == "primary"):
             self._is_primary, self._is_grown = not self._is_primary, False
         self._in_force = layout_of(status)
@@ -268,7 +267,6 @@ class MirrorChange:
             self._growing = asyncio.create_task(self._grow(status["image_bytes"]), name=f"image of {self._name}")
 
     async def _grow(self, had_bytes: int) -> None:
-        """Have the agent grow the image from `had_bytes` to the wanted size, and record a failure."""
         size_bytes = self._wanted.image_bytes
         try:
             await self._mirrors.command(self._name, "grow", VerbOptions(image_bytes=size_bytes))

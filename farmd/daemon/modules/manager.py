@@ -373,7 +373,6 @@ class ModuleManager(Controller):
         return (ModuleState.STOP, Readiness.NOT_READY) if supervisor is None else supervisor.displayed_state
 
     def _state_for_check(self, name: str) -> OtherModule:
-        """Return the state of the module `name`, for another module's check that depends on it."""
         if (supervisor := self.supervisors.get(name)) is None:
             return OtherModule("not a module of this node")
         return OtherModule(supervisor.state, is_ready=supervisor.displayed_state[1] is Readiness.READY)
@@ -586,7 +585,6 @@ class ModuleManager(Controller):
         return Prepared(promotion.plan(name, self._me, PlanStep("start", f"{name} starts", self._me)), run)
 
     def _log_pair_command(self, name: str, verb: str, cause: str, accept: str | None = None) -> Operation:
-        """Log that the mirror module `name` got the command `verb`, and return the API's answer."""
         text = f"{_PAIR_COMMANDS[verb]}: {cause or 'somebody ordered it'}" + f" with --accept {accept}" * bool(accept)
         self._emitter(name)(f"module.{verb}_requested", text, cause, {"accept": accept} if accept else None)
         return Operation(accepted=True, text=f"{name} {_PAIR_COMMANDS[verb]}")
@@ -602,7 +600,6 @@ class ModuleManager(Controller):
         return self.pair(self.supervisor(name).config.name).change.data()
 
     def _module_status(self, supervisor: ModuleSupervisor) -> ModuleData:
-        """Return the status of the module of `supervisor`, with its last drill and backup."""
         data = data_of(supervisor, self._decisions.of(supervisor.config.name))
         if supervisor.config.name in self._early:
             data["waits_for"] = NOT_IN_FORCE
@@ -635,16 +632,13 @@ class ModuleManager(Controller):
         return supervisor
 
     def _emitter(self, name: str) -> EmitWithCause:
-        """Return a function that emits events about the module `name`."""
 
         def emit(kind: str, text: str, cause: str = "", more: Mapping[str, object] | None = None) -> None:
-            """Emit an event about the module, with its `cause` and `more` data."""
             self.emit_about(name, kind, text, **({"cause": cause} if cause else {}), **(more or {}))
 
         return emit
 
     def _noter(self, name: str) -> Callable[[str, str], None]:
-        """Return a function that writes a note about the module `name` into the event log, given its kind and text."""
         return lambda kind, text: self._daemon.events.note(kind, f"{name}: {text}", {"module": name})
 
     def emit_about(self, name: str, kind: str, text: str, **more: object) -> None:

@@ -100,7 +100,6 @@ class MirrorStarter:
             self._emit_about("module.still_enabled", f"cannot disable its services: {reason_and_file(error)}")
 
     def _explain_failure(self, error: FarmError | OSError) -> str:
-        """Return the text that says why the mirror failed to start with `error`, and what helps."""
         if isinstance(error, OSError):
             cause, remedy = reason_and_file(error), ""
         elif START_FAILED.matches(error):

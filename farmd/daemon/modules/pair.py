@@ -240,7 +240,6 @@ class PrimaryStandby(Controller, Placement):
         return self._mirror.arbiter == "operator" and await self.readiness.has_rival()
 
     def _is_stopped(self) -> bool:
-        """Return whether the module is stopped on both nodes."""
         return not self._seen.wanted and self._peer_said is Unavailability.NOT_WELL
 
     @property

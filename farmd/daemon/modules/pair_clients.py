@@ -258,7 +258,6 @@ def _end_connections(config: FarmConfig, module: str) -> None:
 
 
 def _matching_rules(connections: Collection[ClientConnection], book: RuleBook) -> list[ClientConnection]:
-    """Return those of `connections` whose VIP and port match a TCP rule in `book`."""
     return [
         connection
         for connection in connections
@@ -267,7 +266,6 @@ def _matching_rules(connections: Collection[ClientConnection], book: RuleBook) -
 
 
 def _decode(text: str) -> frozenset[ClientConnection]:
-    """Parse the state file's `text`, which has one connection a line."""
     return frozenset(map(_parse_connection, text.splitlines()))
 
 

@@ -160,7 +160,6 @@ def _propose_ack(data: PlanData, unsynced: Sequence[str] | None) -> None:
 
 
 def _module_of(unit: str, config: FarmConfig) -> ModuleConfig | None:
-    """Return the module in `config` that runs the systemd `unit`, or None."""
     names = {unit, unit.removesuffix(".service"), f"{unit}.service"}
     return next((module for module in config.modules if names.intersection(module.services)), None)
 

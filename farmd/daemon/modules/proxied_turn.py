@@ -147,7 +147,6 @@ class ProxiedTurn:
         return judge_canary(own, [others], "request")
 
     def _proxied_names(self, groups: Collection[int]) -> set[str]:
-        """Return the names of those of `groups` that are behind a proxy."""
         return {self._config.groups[group].name for group in groups if group in self._config.proxied}
 
 

@@ -140,7 +140,6 @@ class PairReadiness(Controller):
         return finding.text if (finding := await self._missing_service()) else ""
 
     async def _missing_service(self) -> Finding | None:
-        """Return a finding for the first of the module's units that is missing or masked on this node, or None."""
         for unit in self._config.units:
             state = await systemd.show(unit)
             if state.load in ("not-found", "masked"):

@@ -83,7 +83,6 @@ def _parse_task(restore: str, task: str) -> RestoreTask:
 
 
 def _process(restore: str, task: RestoreTask) -> LastingProcess:
-    """Return the process that carries out `task` of the restore named `restore`."""
     return LastingProcess(f"farm-restore-{restore}-{task}.service", restore_tasks.__name__, ())
 
 

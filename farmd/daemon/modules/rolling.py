@@ -215,7 +215,6 @@ class RollingNode(Controller):
         return {name: group for group in used if (name := config.groups[group].name) in self._lease.concerned}
 
     def _is_all_proxied(self) -> bool:
-        """Return whether the operation concerns some groups, and all of them are behind a proxy."""
         return bool(groups := set(self._concerned_groups().values())) and groups <= self._config.proxied.keys()
 
     def _vacated(self, now: Snapshot) -> list[int]:
@@ -239,7 +238,6 @@ class RollingNode(Controller):
         return self._weights.ceiling(group, self._weight(now, group))
 
     def _finding(self) -> Finding:
-        """Return the finding that says that the rolling operation is under way, and in which stage this node is."""
         lease = self._lease
         return ROLL_UNDER_WAY(
             what=lease.what,
@@ -254,11 +252,9 @@ class RollingNode(Controller):
         )
 
     def _script_runs(self) -> bool:
-        """Return whether the script that the operation has started on this node is still running."""
         return self._script is not None and not self._script.done()
 
     async def _snapshot(self) -> Snapshot:
-        """Return a snapshot of the cluster from the engine's current report."""
         return Snapshot(self._config, await self._engine.report())
 
     # -- the API ----------------------------------------------------------------------------------------------------

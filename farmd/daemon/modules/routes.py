@@ -302,5 +302,4 @@ def _parse_ports(text: str) -> tuple[str, ...]:
 
 
 def _lines(text: str) -> tuple[str, ...]:
-    """Return the non-empty lines of `text`."""
     return tuple(filter(None, text.split("\n")))

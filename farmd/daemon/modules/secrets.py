@@ -378,7 +378,6 @@ class ApplicationSecrets(Controller):
         return {"values": claimed.changes}
 
     def _set_proposals(self, proposals: Mapping[str, ProposedSecrets]) -> None:
-        """Keep those of `proposals` that have not expired."""
         valid = {ident: proposal for ident, proposal in proposals.items() if proposal.until_s > time.time()}
         if valid != self._proposals:
             self._proposals = valid

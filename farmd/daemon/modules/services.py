@@ -53,7 +53,6 @@ class ApplicationCheckpoint:
                 await systemd.run_unconfined(["sh", "-c", script], about, timeout_s=_WITHIN_S)
 
     async def _write_and_report(self) -> None:
-        """Write the checkpoint, then call the `done` callback."""
         await self.write()
         self._done()
 

@@ -241,7 +241,6 @@ class SharedPaths(Controller):
         self.wake()
 
     def _data(self) -> SyncData:
-        """Return the shared paths and each node's version, from the sync agent's last status."""
         status = self._gate.last_status
         paths, nodes = (status["paths"], dict(status["nodes"])) if status else ([], {})
         version = max((path["version"] for path in paths), default=0)
@@ -357,7 +356,6 @@ def _unneeded_paths(config: FarmConfig, group: int) -> frozenset[str]:
 
 
 def _agent_settings(config: FarmConfig, ring: KeyRing) -> SyncSettings:
-    """Return the sync agent's settings for `config`, with its folders and seeds derived from the key `ring`."""
     folder = config.state_dir / "sync"
     cluster = hashlib.blake2b(b"sync", digest_size=4, key=ring.hash_key).hexdigest()
     keys = hashlib.blake2b(ring.render().encode(), digest_size=4, key=ring.hash_key).hexdigest()

@@ -108,7 +108,6 @@ async def lacks_of(
 
 
 def _conflicts(config: FarmConfig, module: ModuleConfig, spare: str) -> Iterator[SpareLack]:
-    """Yield a lack for each mirror on `spare` that has the port or a directory of `module`."""
     pair = _pair(module)
     for other in config.modules:
         if other.pair is None or spare not in other.pair.nodes:
@@ -169,7 +168,6 @@ async def _why_no_image(directory: str, image_bytes: int) -> str:
 async def _lacks_of_application(
     module: ModuleConfig, needs: SpareNeeds, missing_programs: Sequence[str]
 ) -> AsyncIterator[SpareLack]:
-    """Yield a lack if the application of `module` is missing on this node, has another version, or is in use."""
     installed = await dpkg.versions(needs.packages) if needs.packages else {}
     states = {unit: await systemd.show(unit) for unit in module.units} if systemd.present() else {}
     missing = [package for package in needs.packages if not installed.get(package)]

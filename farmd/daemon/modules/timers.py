@@ -399,12 +399,10 @@ def _may_start(supervisor: ModuleSupervisor) -> bool:
 
 
 def _body(runs: _Runs) -> dict[str, Any]:
-    """Return `runs` as the body of a request or an answer."""
     return {"runs": to_json(runs, _Runs)}
 
 
 def _data(timer: _LocalTimer) -> TimerData:
-    """Return the status of `timer`."""
     newest, first_s = timer.core.memory.newest, timer.due.first_s
     last = None
     if newest is not None:

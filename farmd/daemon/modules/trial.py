@@ -323,7 +323,6 @@ class StandbyTrial(Controller):
         return bool(self._supervisor.workload.drill_program) and not (self._record.began_s or self._record.has_served)
 
     def _does_another_run(self) -> bool:
-        """Return whether a drill of any module runs on this node."""
         return any(sibling.last["running"] for sibling in self.siblings)
 
     async def _take_fingerprints(self) -> dict[str, str]:

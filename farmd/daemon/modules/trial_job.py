@@ -138,7 +138,6 @@ def _for_sandbox(unit: _Properties, present: Sequence[str]) -> SandboxUnit:
 
 
 async def _properties(unit: str) -> _Properties:
-    """Return the properties `_SHOWN` of the systemd `unit`, each as a list of words."""
     argv = ["systemctl", "show", f"--property={','.join(_SHOWN)}", "--", unit]
     properties: _Properties = {key: [] for key in _SHOWN}
     for line in (await command.run(argv, "Install systemd", _ASK_S)).checked().splitlines():

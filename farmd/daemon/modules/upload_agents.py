@@ -181,5 +181,4 @@ class FormerUploadFolders(Controller):
 
 
 def _argv(command: str, *files: Path) -> list[str]:
-    """Return the command line of the program `farmd.uploads`."""
     return [sys.executable, "-I", "-m", "farmd.uploads", command, *map(str, files)]

@@ -199,7 +199,6 @@ class UploadFolders(Controller):
         return reports
 
     def _data(self, path: str) -> UploadFolderData:
-        """Return the status of the upload folder `path` on this node."""
         agent, gate, now_s = self._agents[path], self._gates[path], _now_s()
         own = agent.read_status() or CopyStatus("", now_s, AgentState.STARTING)
         state = "halted" if own.state.is_halted else "current" if gate.is_open else "behind"

@@ -370,7 +370,6 @@ class LoadBalancing(Controller):
         yield from self._sampler.findings
 
     def _data(self) -> Iterator[BalancingData]:
-        """Yield for each balanced group the percentage of its weight that this node takes, and why."""
         for group, balancer in self._groups.items():
             cause = balancer.state.evidence.text if balancer.state.evidence else ""
             yield {"group": self._config.groups[group].name, "percent": balancer.state.percent, "cause": cause}
@@ -393,7 +392,6 @@ def _peers(
 
 
 def _describe_change(before: ShareState, state: ShareState) -> str:
-    """Return in words why this node's share has changed from `before` to `state`."""
     if state.evidence is not None and state.percent < before.percent:
         return state.evidence.text
     if state.blames_clients and not before.blames_clients:

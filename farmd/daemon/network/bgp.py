@@ -112,7 +112,6 @@ class BgpAnnouncer(Controller):
         return before
 
     def _emit_vips(self, kind: str, verb: str, vips: Collection[Address]) -> None:
-        """Emit an event of `kind` that this node announces or withdraws (`verb`) the `vips`, if there are any."""
         if names := sorted(map(str, vips)):
             self._emit(kind, f"{self._config.me.name} {verb} {some_of(names)} by BGP", {"vips": names})
 

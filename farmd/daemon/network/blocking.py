@@ -101,7 +101,6 @@ class ClientBlocks(Controller):
         return StepResult(findings, again_s=min(pause_s, self._retry_s if self._unasked or self._untold else _ROUND_S))
 
     def _note_own_addresses(self) -> None:
-        """Give the block list this node's current addresses and networks."""
         serving = {facts.ifindex for facts in self._interfaces()}
         own = addresses.with_networks()
         self.replica.own_addresses = frozenset(host_network(address.ip) for address, index in own if index in serving)
@@ -202,7 +201,6 @@ class ClientBlocks(Controller):
         return result
 
     async def _try_save(self) -> None:
-        """Save the block list, giving up on an error or after `_DISK_S`."""
         with suppress(OSError):  # A full disk must not keep a block from acting. The next step reports it.
             await asyncio.wait_for(asyncio.to_thread(self.replica.save), _DISK_S)
 

@@ -93,11 +93,9 @@ class ClientSockets:
             conntrack.forget(tracked)
 
     def _book(self, groups: Collection[int]) -> RuleBook:
-        """Return a rule book with the TCP rules of `groups`."""
         return RuleBook(rule for rule in self._rules if rule.group in groups)
 
     def _vips(self, groups: Collection[int]) -> set[Address]:
-        """Return the addresses at which the TCP rules of `groups` have sockets."""
         return {rule.vip for rule in self._rules if rule.group in groups}
 
     def _passed_on(self, groups: Collection[int]) -> list[ClientConnection]:

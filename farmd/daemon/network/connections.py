@@ -381,7 +381,6 @@ class SocketCensus(Controller):
             self._released_ns = report.at_ns
 
     def _is_drained(self, report: EngineReport) -> bool:
-        """Return whether the view in `report` drains this node."""
         return report.view is not None and self._config.me.id in report.view.drained
 
     def _has_heard_all(self, report: EngineReport) -> bool:

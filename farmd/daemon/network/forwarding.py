@@ -69,7 +69,6 @@ class ForwardingProbes:
     """Sends and receives the forwarding probes on the interfaces for clients."""
 
     def __init__(self, config: FarmConfig, key: bytes) -> None:
-        """Prepare the probes, which are authenticated with `key`, a secret of the nodes."""
         self._config = config
         self._marker = forwarding_mac_prefix(config.farm)
         self._seals = Seals(key)
@@ -126,12 +125,10 @@ class ForwardingProbes:
         return self._marker + bytes((node, 1))
 
     def _send(self, wire: socket.socket, to: bytes, sources: list[bytes]) -> None:
-        """Send on `wire` one sealed probe to the MAC `to` from each of the MACs `sources`."""
         # In random order: a queue that has room for only one probe must not always drop the marked one.
         for source in random.sample(sources, len(sources)):
             with suppress(OSError):  # The interface is down or full: the next round comes.
                 wire.send(self._seals.frame(to, source))
 
     def _read(self, wire: socket.socket) -> set[bytes]:
-        """Return the source MACs of the valid probes that are queued on `wire`."""
         return {heard[1] for frame in queued(wire, _AT_ONCE, FRAME_BYTES) if (heard := self._seals.open(frame))}

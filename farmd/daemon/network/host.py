@@ -128,7 +128,6 @@ class HostController(Controller):
         news, loop = watch.subscribe(), asyncio.get_running_loop()
 
         def changed() -> None:
-            """Wake the controller if the kernel has reported a relevant change of the network."""
             if watch.drain_changes(news):
                 self.wake()
 
@@ -164,7 +163,6 @@ class HostController(Controller):
         return ServiceData(rule=rule.name, served=not problems, why=problems[0].text if problems else "")
 
     def _findings(self) -> Iterator[Finding]:
-        """Yield all problems of this host's network, filter, VIPs and listeners."""
         if self._isolation:
             yield HOST_ISOLATED(cause=self._isolation, remedy=self._remedy)
         for mac, nodes in duplicate_macs(self._config, {name: link.mac for name, link in self._facts.items()}).items():
@@ -195,11 +193,9 @@ class HostController(Controller):
         return [Listener(rule.protocol, rule.vip, rule.port) for rule in led]
 
     def _no_listener_finding(self, rules: Sequence[Rule]) -> Finding:
-        """Return the finding that nothing listens on this node for `rules`."""
         return NO_LISTENER_YET(me=self._config.me.name, rules=named(rules))
 
     def _mac_unheard_finding(self) -> Finding:
-        """Return the finding that frames for the virtual MAC no longer reach this node."""
         *head, last = self._usual_mac
         return VIRTUAL_MAC_UNHEARD(other_mac=bytes((*head, last ^ 2)).hex(":"))
 

@@ -133,7 +133,6 @@ class HostCertificates(Controller):
             self._emit("proxy.certificate-ordered", f"certbot orders a certificate for {host}", {"host": host})
 
     def _read_failures(self, orders: Mapping[str, HostOrders]) -> dict[str, OrderFailure]:
-        """Return for each name in `orders` how its latest order has ended."""
         failures = {}
         for host, record in orders.items():
             output = ""

@@ -73,7 +73,6 @@ class ListenerMemory:
 
 
 def _rule_key(rule: Rule) -> str:
-    """Return a key for `rule` that stays the same when rules are renumbered."""
     udp = "/udp" * (rule.protocol is Protocol.UDP)  # TCP has no suffix, as in older files.
     return f"{rule.vip} {rule.ports_text}{udp}"
 

@@ -43,7 +43,6 @@ def before_vips(config: FarmConfig) -> None:
 
 
 def _rules_of(config: FarmConfig, names: Collection[str]) -> dict[Rule, str]:
-    """Return the rules of the modules `names` whose VIPs farmd puts on this host, each with its module's name."""
     groups = {group.index: group.name for group in config.groups}
     return {
         rule: groups[rule.group]

@@ -81,7 +81,6 @@ class OrphanedClients(Controller):
         return self._config.delivery is Delivery.DIRECTED and before.owners[group][bucket] not in view.members
 
     def _group_and_bucket(self, connection: ClientConnection) -> tuple[int, int] | None:
-        """Return the group and the bucket of `connection`, or None if no rule covers it."""
         rule = self._book.find(connection.vip, Protocol.TCP, connection.vip_port)
         if rule is None:
             return None

@@ -255,7 +255,6 @@ class ProbePeers:
             self._store_results(link, mac, message)
 
     def _store_results(self, link: InterfaceFacts, mac: bytes, message: dict[str, Any]) -> None:
-        """Store the probe results in a peer's `message`, and call `on_news` for a new peer or new suspects."""
         node = NodeId(message["node"])
         passed_ports, suspect_ports = message["ports"]
         previous = self._peers.get((node, link.name))
@@ -326,7 +325,6 @@ def probe_of(rule: Rule, source: Address, port: int) -> ClientProbe:
 
 
 def _first_addresses(addresses: Sequence[Address], most: Mapping[int, int]) -> list[str]:
-    """Return the first `addresses` of each IP version as texts, at most `most[version]` of each."""
     by_version = {version: [str(address) for address in addresses if address.version == version] for version in most}
     return [text for version, texts in by_version.items() for text in texts[: most[version]]]
 

@@ -163,7 +163,6 @@ class ProxiedServers(FormerProxiedServers):
             yield proxied_servers.APPLICATION_TOLD_HTTP(module=module, sites=some_of(report.sites_told_http))
 
     async def _file_times(self) -> dict[str, int]:
-        """Return the modification time of each configuration file of the web servers, by path."""
         patterns = [pattern for report in self._reports for pattern in report.includes]
         return await asyncio.to_thread(_change_times, patterns) if patterns else {}
 

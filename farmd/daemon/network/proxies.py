@@ -176,7 +176,6 @@ class ModuleProxy:
         return any(are_busy)
 
     def _routings(self) -> Routings:
-        """Return where the requests of each application should go now."""
         return {application.backends.requests: application.update_routing() for application in self.applications}
 
     @property
@@ -381,7 +380,6 @@ class NodeProxies(Controller):
         return requests, errors
 
     async def _follow_view(self) -> None:
-        """Pass the engine's view to each proxy, at most every `_VIEW_S`."""
         if monotonic() < self._view_due_s:
             return
         self._view_due_s = monotonic() + _VIEW_S
@@ -402,9 +400,7 @@ class NodeProxies(Controller):
         return StalledGroups(groups=await asyncio.to_thread(stalls.stalled_groups, stalls.SERVICE_GROUPS))
 
     def _data(self) -> list[ProxyData]:
-        """Return the servers and request counts of each application whose proxy is running."""
         return [application.data() for application in self._running()]
 
     def _running(self) -> list[ProxiedApplication]:
-        """Return the applications behind the proxies that are running."""
         return [application for proxy in self._proxies.values() for application in proxy.running_applications()]

@@ -195,7 +195,6 @@ class ServiceProbes(Controller):
         await self._give_up_failing(await self._engine.report())
 
     def _announce(self) -> None:
-        """Broadcast this node's probe results and addresses to the peers."""
         networks = {**self._heartbeat_networks, **self._networks}
         addresses = {link.name: [interface.ip for interface in own] for link, own in networks.items()}
         verdicts = self._verdicts
@@ -345,7 +344,6 @@ class ServiceProbes(Controller):
                 self._verdicts.forget([subject])
 
     def _peers_in_view(self, report: EngineReport) -> list[ProbePeer]:
-        """Return the newest announcement of each peer that is in the view of `report`."""
         return [peer for peer in self._peers.latest if report.view is not None and peer.node in report.view.members]
 
     async def _give_up_failing(self, report: EngineReport) -> None:
@@ -376,7 +374,6 @@ class ServiceProbes(Controller):
             await self._engine.call(SetUnanswered(sorted(rules)))
 
     def _findings(self, report: EngineReport) -> Iterator[Finding]:
-        """Yield the findings from the probes of this node, its peers and the links, and for ended floating services."""
         me = self._config.me
         others = self._peers_in_view(report)
         passed_elsewhere = {subject for peer in others for subject in peer.passed}

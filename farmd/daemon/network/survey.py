@@ -125,7 +125,6 @@ def _find_vip_holders(vips: Sequence[Address]) -> dict[_Neighbour, set[Address]]
 
 
 async def _answering_services(host: _Neighbour, services: Sequence[VipService]) -> list[VipService]:
-    """Probe `services` at `host` as a client would, and return those that answer."""
     outcomes = dict.fromkeys(services, Outcome.SILENT)
     for _ in range(_TRIES):
         silent = [service for service in services if outcomes[service] is Outcome.SILENT]

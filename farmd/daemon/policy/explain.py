@@ -217,7 +217,6 @@ def _key_text(case: _Case, question: Question) -> str:
 
 
 def _bucket_flags(bitmaps: Bitmaps, bucket: int) -> PlanesData:
-    """Return whether `bucket` is owned, held or fresh in this node's `bitmaps`."""
     return PlanesData(
         own=bool(bitmaps.own >> bucket & 1),
         held=bool(bitmaps.held >> bucket & 1),
@@ -226,7 +225,6 @@ def _bucket_flags(bitmaps: Bitmaps, bucket: int) -> PlanesData:
 
 
 def _node_name(config: ClusterConfig, node: NodeId) -> str:
-    """Return the name of the node with the id `node`, or its number in words if it is not configured."""
     return next((member.name for member in config.members if member.id == node), f"node number {node}")
 
 
@@ -249,7 +247,6 @@ def _explain_owner(config: ClusterConfig, report: EngineReport, group: int, owne
 
 
 def _describe_weight(report: EngineReport, view: View, group: int, node: NodeId) -> str:
-    """Return as text the weight that counts for `node` in `group`, or why it has none."""
     if node in view.drained:
         weight = view.weight(group, node)
         return f"{weight} (drained, but no other node can replace it)" if weight else "drained"

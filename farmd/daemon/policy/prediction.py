@@ -156,6 +156,5 @@ def if_each_fails(
 
 
 def _share_a_port(rule: Rule, other: Rule) -> bool:
-    """Return whether `rule` and `other` have the same VIP and protocol, and overlapping ports."""
     is_alike = (rule.vip, rule.protocol) == (other.vip, other.protocol)
     return is_alike and (rule.port in other.ports or other.port in rule.ports)

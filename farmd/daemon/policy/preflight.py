@@ -110,7 +110,6 @@ def _unmovable_groups(now: Snapshot) -> list[Group]:
 
 
 def _others_serve(prediction: Prediction, group: Group, target: Member) -> bool:
-    """Return whether a node other than `target` serves `group` in `prediction`."""
     return bool(prediction.weights(group.index).keys() - {target.id})
 
 

@@ -79,7 +79,6 @@ def _transport(flow: ProbeFlow, kind: PacketKind) -> bytes:
 
 
 def _echo_request(version: int) -> bytes:
-    """Return an ICMP echo request for the IP `version`."""
     return struct.pack("!BBHHH", 8 if version == 4 else 128, 0, 0, 1, 1) + _PAYLOAD
 
 

@@ -159,7 +159,6 @@ def farm_status(config: FarmConfig, report: EngineReport, now_ns: int, local: Lo
 
 
 def _engine(report: EngineReport) -> EngineData:
-    """Return the engine's counts of dropped and unsent datagrams, for the status."""
     dropped = dict(report.dropped)
     send_errors = dropped.pop(SEND_ERRORS, 0)
     return EngineData(datagrams_dropped=dropped, send_errors=send_errors)
@@ -178,7 +177,6 @@ def _view(report: EngineReport) -> ViewData | None:
 
 
 def _lease(report: EngineReport, now_ns: int) -> LeaseData:
-    """Return whether this node's lease is valid at `now_ns`, and how long it still lasts."""
     left_s = max(0, report.deadline_ns - now_ns) / 1e9
     return LeaseData(left_seconds=round(left_s, 3), valid=left_s > 0)
 
@@ -306,7 +304,6 @@ def _without_farmd(config: FarmConfig, report: EngineReport, names: Sequence[str
 def _not_in_force(
     config: FarmConfig, report: EngineReport, local: LocalFacts, newer: Sequence[str], older: Sequence[str]
 ) -> Finding:
-    """Return the finding that the nodes `newer` offer a new configuration, and the nodes `older` do not."""
     if stopped := _without_farmd(config, report, older):
         return CONFIG_PENDING_NO_FARMD(newer=newer, stopped=stopped)
     if _awaits_port(config, report, local):
@@ -371,7 +368,6 @@ def _unserved_groups(config: FarmConfig, report: EngineReport) -> Iterator[Findi
 def _membership_findings(
     config: FarmConfig, report: EngineReport, members: Sequence[MemberData], lease: LeaseData
 ) -> Iterator[Finding]:
-    """Yield the findings about this node's lease, the number of voters, and each node that does not serve."""
     if not lease["valid"] and config.me.role is Role.NODE:
         yield _no_lease_finding(config, report, members)
     if vote_warning := too_few_votes(config):
@@ -386,7 +382,6 @@ def _membership_findings(
 
 
 def _no_lease_finding(config: FarmConfig, report: EngineReport, members: Sequence[MemberData]) -> Finding:
-    """Return the finding that this node has no lease, with the likely cause and the remedy for it."""
     me = config.me.name
     facts = {"me": me, "filters": config.filters, "balanced": not config.filters}
     leased = {peer.id for peer in report.peers if peer.leased}

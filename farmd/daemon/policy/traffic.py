@@ -132,7 +132,6 @@ def _is_dead(config: FarmConfig, report: EngineReport, group: int) -> bool:
 
 
 def _no_listener(config: FarmConfig, report: EngineReport, rules: Sequence[Rule]) -> Finding:
-    """Return the finding that nothing listens for `rules`, which belong to one group, on this node or on any."""
     group, since = rules[0].group, utc_of_boot_ns(min(report.missing[rule.index] for rule in rules))[11:19]
     if not _is_dead(config, report, group):
         return NO_LISTENER(rules=named(rules), since=since, **_serving_values(config, report, group))

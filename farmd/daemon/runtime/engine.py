@@ -187,7 +187,6 @@ class EngineSupervisor(EngineClient):
         return report.view is None or report.view.config_id == self._configs.current.id
 
     def _emit_process(self, event: ProcessEvent) -> None:
-        """Log an `event` of the engine's process, such as its start or a hang."""
         if event.kind == "started":
             self._maps_are_new = False  # A new engine has opened the present maps.
         self._emit(f"engine.{event.kind}", event.text)
@@ -361,7 +360,6 @@ class EngineSupervisor(EngineClient):
         await self._send_places(await self._require_link())
 
     async def _send_places(self, link: Line) -> None:
-        """Tell the engine at `link` the shared VIPs, and the interfaces and MAC at which it announces them."""
         if self._config.filters:
             mac = self._config.shared_mac or b""
             await calls.SetVips(self._config.shared_vips, self._config.interfaces, mac).send(link.ask)

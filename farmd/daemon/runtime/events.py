@@ -239,7 +239,6 @@ class EventLog:
         self._lines = len(current)
 
     def _close_file(self) -> None:
-        """Close the log file, if it is open."""
         if self._file >= 0:
             os.close(self._file)
             self._file = -1

@@ -98,6 +98,5 @@ class MergedList(Generic[T]):
                 self._set(merged)
 
     def _set(self, entries: Mapping[str, T]) -> None:
-        """Put the stored `entries` into effect."""
         self.entries, self.is_stored = entries, True
         self._on_change(entries)

@@ -142,5 +142,4 @@ class OwnWeights(Controller):
 
 
 def _decode(text: str) -> dict[str, Lowered]:
-    """Parse the state file's JSON `text` into the lowered weights by group name."""
     return {name: Lowered(*numbers) for name, numbers in json.loads(text).items()}

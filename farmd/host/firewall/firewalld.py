@@ -90,7 +90,6 @@ def allowed(
 
 
 def _ports(ports: Sequence[str], source: Network | None) -> Iterator[Allowed]:
-    """Yield an `Allowed` from `source` for each of `ports`, which are written like `80/tcp`."""
     for port in ports:
         numbers, _, protocol = port.partition("/")
         yield Allowed(protocol, port_range(numbers), source)
@@ -134,7 +133,6 @@ class Firewalld:
         ]
 
     def _has(self, opening: Opening, zones: dict[str, Zone]) -> bool:
-        """Return whether the zone of `opening`, as `zones` describe it, already has a rule for the opening."""
         vip = network_of(opening.vip)
         destinations = [vip] if vip else self._destinations(opening)
         return is_settled(opening, allowed(zones.get(self._zone(opening), Zone()), self._ports_of, destinations))
@@ -154,12 +152,10 @@ class Firewalld:
         return destinations
 
     def _shares_zone(self, opening: Opening) -> bool:
-        """Return whether another interface is in the same zone as the interface of `opening`."""
         others = (replace(opening, interface=name) for name in self._networks if name != opening.interface)
         return self._zone(opening) in map(self._zone, others)
 
     def _rules(self, opening: Opening) -> list[str]:
-        """Return the options of firewall-cmd that add the rules for `opening`, limited by source or destination."""
         if not opening.is_public:
             limits = [f'source address="{opening.source}"']
         elif self._shares_zone(opening):

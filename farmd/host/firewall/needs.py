@@ -161,7 +161,6 @@ def for_peer(config: FarmConfig, peer: str, port: int, purpose: str = "other nod
 
 
 def _tcp_ports(config: FarmConfig | None) -> Iterator[tuple[str, int, str]]:
-    """Yield the protocol, port and purpose of each TCP port on which farmd listens for other hosts."""
     yield "tcp", API_PORT, "API and console"
     yield "tcp", REGISTER_PORT, "votes on a mirror's primary"
     yield "tcp", SYNC_PORT, "shared paths"

@@ -92,7 +92,6 @@ class Ruleset:
         return chains
 
     def _objects_of_kind(self, kind: str, **wanted: str) -> list[Mapping[str, Any]]:
-        """Return the ruleset's objects of `kind`, such as `chain` or `rule`, that have all the `wanted` fields."""
         return [body for object_kind, body in self._objects if object_kind == kind and wanted.items() <= body.items()]
 
     def _rules(self, table: Mapping[str, str], chain: str) -> Iterator[_Statements]:
@@ -168,7 +167,6 @@ class Ruleset:
 
 
 def _has(rule: _Statements, *verdicts: str) -> bool:
-    """Return whether the nftables `rule` has a statement of one of the kinds `verdicts`, such as `drop`."""
     return any(verdict in statement for statement in rule for verdict in verdicts)
 
 
@@ -225,7 +223,6 @@ class Nftables:
         return [opening for opening in openings if self._missing_rules([opening])]
 
     def _missing_rules(self, openings: Sequence[Opening]) -> list[tuple[InputChain, str]]:
-        """Return the nft commands that `openings` need, each with the chain that lacks the rule."""
         lacking = (
             (chain, opening)
             for opening in openings

@@ -133,7 +133,6 @@ def _ports_text(guard: PortGuard) -> str:
 
 
 def _set_text(family: str, networks: Iterable[str]) -> str:
-    """Return an anonymous set of those `networks` that belong to `family`, or "" if there is none."""
     members = sorted({network for network in networks if (":" in network) == (family == "ip6")})
     return f"{{ {', '.join(members)} }}" if members else ""
 

@@ -107,7 +107,6 @@ class ClientProbe:
         return self._packet(struct.pack("!HHIIBBHHH", *ports, sequence, 0, words << 4, flags, 65535, 0, 0) + option)
 
     def _packet(self, message: bytes) -> bytes:
-        """Wrap the TCP or UDP `message` in an IP packet from the probe's client to the VIP."""
         return ip_packet(self.ends.client, self.ends.vip, PROTOCOL_NUMBER[self.protocol], message, flags=DONT_FRAGMENT)
 
 

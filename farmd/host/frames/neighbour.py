@@ -151,11 +151,9 @@ def _read_discovery(frame: bytes) -> tuple[bytes, bytes]:
 
 
 def _discovery(mac: bytes, source: IPv6Address, group: IPv6Address, message: bytes) -> bytes:
-    """Return an Ethernet frame from `mac` and `source` to `group` with the ICMPv6 `message`, its checksum added."""
     packet = ip_packet(source, group, _ICMPV6, message, hops=_HOP_LIMIT)
     return _frame(b"\x33\x33" + group.packed[12:], mac, ETH_P_IPV6, packet)
 
 
 def _frame(destination: bytes, source: bytes, protocol: int, body: bytes) -> bytes:
-    """Return an Ethernet frame with the EtherType `protocol` and the payload `body`."""
     return destination + source + protocol.to_bytes(2) + body

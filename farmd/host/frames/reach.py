@@ -278,5 +278,4 @@ class Seals:
         return self._seal(body + b"lost")[:_LOSS_BYTES]
 
     def _seal(self, body: bytes) -> bytes:
-        """Return the 16-byte keyed hash that authenticates `body`."""
         return hashlib.blake2b(body, digest_size=16, key=self._key, person=b"farmd reach").digest()

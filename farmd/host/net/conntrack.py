@@ -108,7 +108,6 @@ def forget_if_begun_here(connection: ClientConnection) -> bool:
 
 
 def _connection_request(connection: ClientConnection) -> bytes:
-    """Return the body of a ctnetlink request that names `connection`."""
     version6 = connection.vip.version == 6
     addresses = attribute(_FROM[version6], connection.client.packed) + attribute(_TO[version6], connection.vip.packed)
     ports = ((_FROM_PORT, connection.client_port), (_TO_PORT, connection.vip_port))

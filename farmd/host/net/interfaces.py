@@ -36,7 +36,6 @@ class KernelLink:
     """An interface, read from the kernel's message. `parent` and `master` are indexes in this namespace, or 0."""
 
     def __init__(self, data: bytes, start: int, end: int) -> None:
-        """Parse the netlink link message whose body is `data[start:end]`."""
         attributes = fields(data, start + _LINK.size, end)
         info = fields(attributes.get(_INFO, b""))
         hardware, self.index, self.flags = _LINK.unpack_from(data, start)

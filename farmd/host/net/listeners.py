@@ -67,7 +67,6 @@ def is_served(protocol: Protocol, address: Address, ports: range) -> bool:
 
 
 def _listeners_on(protocol: Protocol, ports: range) -> Iterator[Listener]:
-    """Yield the IPv4 and IPv6 sockets of `protocol` that listen on one of `ports`."""
     for family in (socket.AF_INET, socket.AF_INET6):
         for data, start, end in dump(family, *_PLACES[protocol], ports):
             port, packed = _ANSWER.unpack_from(data, start)

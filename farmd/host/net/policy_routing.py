@@ -69,7 +69,6 @@ def policy_rules(version: int) -> list[PolicyRule]:
 
 
 def _rule(values: dict[int, bytes]) -> PolicyRule:
-    """Build a `PolicyRule` from the netlink attributes `values`."""
 
     def number(kind: int) -> int:
         """Return the attribute `kind` as an integer; 0 if it is missing."""
@@ -99,7 +98,6 @@ def delete_rule(version: int, rule: PolicyRule) -> None:
 
 
 def _rule_message(version: int, rule: PolicyRule) -> bytes:
-    """Return the netlink message body that describes `rule` for the IP `version`."""
     message = _HEAD.pack(_FAMILIES[version], 8 * len(rule.destination), 0, 0, _GO_TO if rule.goto else _TO_TABLE, 0)
     message += _number(_FRA_PRIORITY, rule.priority) + attribute(_FRA_PROTOCOL, bytes([rule.protocol]))
     message += _number(_FRA_GOTO, rule.goto) if rule.goto else _number(_TABLE, rule.table)
@@ -152,5 +150,4 @@ def delete_neighbours(hosts: set[bytes]) -> None:
 
 
 def _number(kind: int, value: int) -> bytes:
-    """Return the netlink attribute of type `kind` with the 32-bit `value`."""
     return attribute(kind, struct.pack("=I", value))

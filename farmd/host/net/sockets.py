@@ -143,7 +143,6 @@ class ConnectionReader:
 
 
 def _client(vip: Address, remote: bytes) -> Address:
-    """Return the client's address from sock_diag's 16 bytes `remote`, in the IP version of `vip`."""
     if vip.version == 6:
         return IPv6Address(remote)
     return IPv4Address(remote[12:] if remote.startswith(_MAPPED) else remote[:4])

@@ -110,6 +110,5 @@ def take_off(interface: str, vip: Address) -> bool:
 
 
 def _address_message(index: int, vip: Address) -> bytes:
-    """Return the start of a netlink message about the address `vip` on the interface `index`."""
     family, flags, scope = (socket.AF_INET, 0, SCOPE_HOST) if vip.version == 4 else (socket.AF_INET6, _NO_DAD, 0)
     return _MESSAGE.pack(family, vip.max_prefixlen, flags, scope, index) + attribute(_LOCAL, vip.packed)

@@ -99,7 +99,6 @@ def _follow(version: int, led: list[PolicyRule], left: list[PolicyRule], way: Wa
 
 
 def _routing_rule_for(rule: Rule) -> PolicyRule:
-    """Return the routing rule that leads local clients of the service `rule` to farmd's table."""
     ports = max(rule.ports[0], 1), min(rule.ports[-1], 65534)  # Routing rules refuse ports 0 and 65535.
     protocol = PROTOCOL_NUMBER[rule.protocol]
     return PolicyRule(_ELSEWHERE, _TABLE, destination=rule.vip.packed, ip_protocol=protocol, ports=ports)

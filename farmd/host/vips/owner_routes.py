@@ -26,7 +26,6 @@ async def remove(route: ModuleRoute) -> None:
 
 
 def _command(route: ModuleRoute, verb: str) -> list[str]:
-    """Return the `ip` command that applies `verb` to a module's `route` or routing rule, marked as farmd's."""
     words = route.ip.split()
     # In "via inet6 ADDRESS", an IPv4 route has an IPv6 gateway.
     is_ipv6 = "-6" in words or any(word.count(":") > 1 for word in route.ip.partition("via inet6")[0].split())

@@ -381,7 +381,6 @@ def _accept_virtual_mac(route: Any, *, work: _Work, facts: InterfaceFacts) -> No
 
 
 def _make_promiscuous(route: Any, work: _Work, facts: InterfaceFacts) -> None:
-    """Make the interface `facts` promiscuous by the pyroute2 `route` unless it is, and record that in `work`."""
     if not route.get_links(facts.ifindex)[0]["flags"] & _IFF_PROMISC:
         work.record.promiscuous.append(facts.name)
         work.save()

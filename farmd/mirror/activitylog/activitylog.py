@@ -442,6 +442,5 @@ class ActivityLog:
         self._lines.clear()
 
     def _queue_line(self, line: JournalLine) -> None:
-        """Queue `line` for the next write to the journal (`write_to`)."""
         self._lines.append(line)
         self._written.apply((line,))

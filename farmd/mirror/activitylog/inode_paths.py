@@ -139,7 +139,6 @@ class InodePaths:
         return below if (path + b"/").startswith(self._prefix + b"/") and self._leads_to(below, st) else None
 
     def _leads_to(self, path: bytes, st: os.stat_result) -> bool:
-        """Return whether `path`, relative to the root, names the inode that `st` describes."""
         try:
             with handles.scoped(beneath.open_below(self._root, path, os.O_PATH)) as fd:
                 return os.path.samestat(os.fstat(fd), st)

@@ -187,7 +187,6 @@ def _read_block(mirror: bytes, number: int, data: bytes) -> tuple[BlockPosition,
 
 
 def _chunks(lines: Sequence[JournalLine]) -> Iterator[bytes]:
-    """Pack `lines`, and yield them in chunks that each fit into one journal block."""
     chunk = b""
     for line in lines:
         packed = _pack(line)
@@ -217,7 +216,6 @@ def _pack(line: JournalLine) -> bytes:
 
 
 def _unpack_lines(chunk: bytes) -> Iterator[JournalLine]:
-    """Yield the journal lines that are packed in `chunk`."""
     offset = 0
     while offset < len(chunk):
         kind, flags, handle_bytes, mask_bytes, number = _LINE.unpack_from(chunk, offset)

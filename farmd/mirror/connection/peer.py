@@ -249,7 +249,6 @@ class MirrorPeer:
             raise MIRROR_PORT_HELD.error(address=self.config.listen, holder=who) from error
 
     def _listen_at(self, place: str) -> None:
-        """Open the listening socket at `place` (HOST:PORT), and start accepting connections."""
         host, port = parse_host_port(place)
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         self._listener = socket.create_server((host, port), family=family, backlog=16)

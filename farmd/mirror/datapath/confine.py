@@ -40,7 +40,6 @@ def start_in_pid_namespace(
     """
 
     def start() -> subprocess.Popen[bytes]:
-        """Create the PID namespace, and start the child in it."""
         try:
             libc.call("unshare", _CLONE_NEWPID)
         except OSError as error:
@@ -56,7 +55,6 @@ def pipe_to_log() -> int:
     reading, writing = os.pipe()
 
     def pass_on() -> None:
-        """Log each line from the pipe until its write end is closed."""
         with open(reading, "rb") as pipe:
             while line := pipe.readline(_LINE_BYTES):
                 _log.warning("the receiving process says: %s", repr(line.rstrip())[2:-1])

@@ -298,7 +298,6 @@ class MirrorFileSystem:
         return [self._event(self._events[i]) for i in range(count)]
 
     def _event(self, raw: Any) -> DataEvent:
-        """Convert the C struct `raw` into a `DataEvent`."""
         name: bytes = self._ffi.string(raw.text)
         return DataEvent(
             _KINDS[raw.kind],
@@ -377,7 +376,6 @@ class Tls:
             raise STREAM_TLS_FAILED.error(cause=ffi.string(error).decode(errors="replace"))
 
         def free(handle: Any) -> None:
-            """Close the TLS connection and its descriptor."""
             lib.mirror_tls_close(handle)
             os.close(own_fd)
 

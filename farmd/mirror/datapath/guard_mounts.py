@@ -275,7 +275,6 @@ def _guard_mounts_for(table: MountTable, path: Path) -> list[MountEntry]:
 
 
 def _moved_error(table: MountTable, path: Path) -> FarmError:
-    """Return the error that says whether the guard mount of `path` is hidden, moved or gone."""
     guards = _guard_mounts_for(table, path)
     at_path = [entry for entry in guards if entry.path == path]
     if at_path:
@@ -368,13 +367,11 @@ def is_guarded(path: Path) -> bool:
 
 
 def _is_guard_mount(mount: Mount) -> bool:
-    """Return whether `mount` is one of farmd's guard mounts, which hide a replica from programs."""
     return mount.source == GUARD_MOUNT
 
 
 @contextmanager
 def _guard_errors(path: Path) -> Iterator[None]:
-    """Turn an OSError in the block into a GUARD_MOUNT_REFUSED error about `path`."""
     try:
         yield
     except OSError as error:

@@ -231,7 +231,6 @@ class Image:
 
 
 def _ext4_bytes(device: int) -> int:
-    """Return the size of the ext4 on the open `device`, from its superblock."""
     low, high = _BLOCK_COUNT.unpack(os.pread(device, _BLOCK_COUNT.size, _SUPERBLOCK_AT))
     return int(high << 32 | low) * BLOCK_BYTES
 

@@ -64,7 +64,6 @@ def users(directory: Path, ignored: str, path_under_guard_mount: Path | None = N
         return (status.st_dev, status.st_ino) in files_at_tails(target) and not os.statvfs(link).f_flag & os.ST_RDONLY
 
     def inside(path: Path) -> Path | None:
-        """Return `path` relative to the backing directory, or None if it lies outside."""
         if path.is_relative_to(directory):
             return path.relative_to(directory)
         return _inside(table.location(path), home)
@@ -152,12 +151,10 @@ def why_slow() -> str:
 
 
 def _processes() -> list[Path]:
-    """Return the /proc folders of all processes."""
     return list(Path("/proc").glob("[0-9]*"))
 
 
 def _own_processes() -> set[Path]:
-    """Return the /proc folders of this process and its children."""
     family = {Path(f"/proc/{os.getpid()}")}
     for process in _processes():
         with suppress(OSError):  # it has ended meanwhile
@@ -341,7 +338,6 @@ def _contains(path: Path | str, names: str) -> bool:
 
 
 def _inside(location: DirectoryLocation | None, home: DirectoryLocation | None) -> Path | None:
-    """Return the path of `location` relative to `home`, or None if it lies elsewhere."""
     if location and home and location.device == home.device and location.inside.is_relative_to(home.inside):
         return location.inside.relative_to(home.inside)
     return None

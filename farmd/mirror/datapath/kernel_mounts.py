@@ -206,7 +206,6 @@ def bind_below(source: Path, above: Callable[[Mount], bool], directory: Path) ->
 
 
 def _attach(fd: int, directory: Path) -> None:
-    """Put the detached mount `fd` at `directory`, and make it private."""
     _move(fd, directory)
     try:
         _mount(None, Path(through(fd)), None, _PRIVATE)

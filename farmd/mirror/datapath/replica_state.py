@@ -128,7 +128,6 @@ def has_generation(folder: Path) -> bool:
 
 
 def _read_record_if_readable(path: Path) -> MirrorRecord | None:
-    """Return the mirror record at `path`, or None if it is missing, damaged or unreadable."""
     with suppress(OSError):  # A mirror on a bad disk must be removable, too.
         return read_record(path)
     return None

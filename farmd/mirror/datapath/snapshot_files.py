@@ -149,7 +149,6 @@ class SnapshotFiles:
             self._reserve_spare()
 
     def _enter(self, stack: ExitStack) -> list[Path]:
-        """Open each directory's private snapshot folder on `stack`, and return the paths of the files in them."""
         return [stack.enter_context(private_folder(place, make=False)) / FILES for place in self.places]
 
 

@@ -35,7 +35,6 @@ from farmd.model.runtime.events import MirrorEventType
 
 
 async def _run(folder: Path) -> None:
-    """Run the agent of the mirror in `folder`, with its socket and watchdogs, until it stops."""
     reserve_threads()
     take_next_layout(folder)
     config = load(folder)

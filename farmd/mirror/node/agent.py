@@ -240,7 +240,6 @@ class Agent:
                     await self._carry_out(command)
 
     async def _carry_out(self, command: do.MirrorCommand) -> None:
-        """Carry out one `command` of the state machine, or start a task that does."""
         match command:
             case do.Recover():
                 await self._recover()
@@ -389,12 +388,10 @@ class Agent:
         return self._consistent_at_s
 
     def _emit_set_aside(self, path: str, place: Path) -> None:
-        """Publish the event that this node's own files in `path` were moved to `place`."""
         text = f"this node's own files in {path} are set aside in {place}. Delete them when you do not need them"
         self.publish_event(do.PublishEvent(MirrorEventType.SET_ASIDE, text, {"path": path, "place": place}))
 
     async def _warn_of_cut_off(self) -> None:
-        """Publish a warning that names the programs which the coming unmount will cut off, if there are any."""
         with contextlib.suppress(OSError, FarmError, RuntimeError):  # The unmount must follow in any case.
             if cause := await asyncio.to_thread(who_is_cut_off, self.config, self.folder.resolve(), self.files.image):
                 text = f"{cause}. They get errors from now on, and lose what they have not written yet"
@@ -484,7 +481,6 @@ class Agent:
             self.peer.drop("the resync starts over")
 
     def _epoch(self) -> int:
-        """Return the epoch of this replica's generation."""
         return self.core.record.generation.epoch
 
     async def _flush(self, number: int) -> None:
@@ -573,6 +569,5 @@ class Agent:
         (disk.log_in_a_thread if self.hanging_disk else log)("%s: %s", command.kind.value, command.text)
 
     def _task_failed(self, error: BaseException) -> None:
-        """Log the exception of a background task, and report it to the state machine as a local failure."""
         _log.error("a task failed", exc_info=error)
         self.post(on.LocalFailure(f"a defect in farmd: {error!r}"))

@@ -327,7 +327,6 @@ def _failed_resync(agent: Agent) -> Finding | None:
 
 
 def _peers_hanging_disk(agent: Agent) -> Finding | None:
-    """Return the finding that the peer's disk hangs, or None if the peer has not reported that."""
     hello = agent.peer.hello
     if not (agent.failover.peer_receiver_hangs or (hello is not None and hello.hangs)):
         return None
@@ -347,7 +346,6 @@ def _hanging_disk(agent: Agent, *, in_sync: bool) -> Finding:
 
 
 def _stream_status(stats: dict[str, Any]) -> AgentStatus:
-    """Return the status fields of the replication stream (stalls and lag) from the data path's `stats`."""
     lag = {"bytes": stats.get("lag_bytes", 0), "frames": stats.get("lag_frames", 0)}
     held_at_ns = stats.get("held_at_ns", 0)
     held_s_ago = round((time.monotonic_ns() - held_at_ns) / 1e9, 2) if held_at_ns else None

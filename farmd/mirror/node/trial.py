@@ -356,7 +356,6 @@ async def _copy_round(clones: list[DirectoryClone], nice: int, *, is_hurried: bo
     """
 
     def copy_changes() -> None:
-        """Copy the changes into each clone, at the requested priority."""
         os.setpriority(os.PRIO_PROCESS, 0, nice)
         for clone in clones:
             clone.pace.is_hurried = is_hurried

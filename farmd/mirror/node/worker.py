@@ -74,7 +74,6 @@ class ChildLoop:
                 yield command, command_fds
 
     def _carry_out(self, command: Message, fds: list[int]) -> Message | FarmError:
-        """Carry out the agent's `command`, close its `fds`, and return the reply or the error."""
         try:
             if mounting := MountingCall[Any].decode(command):
                 return self._mounting.answer(mounting, fds)
@@ -90,7 +89,6 @@ class ChildLoop:
                 os.close(fd)
 
     def _report(self, event: WorkerEvent) -> None:
-        """Send `event` to the agent."""
         self._send(event_line(event.encode()))
 
     def _send(self, line: bytes) -> None:

@@ -318,7 +318,6 @@ def _go_on(state: MirrorState, now_ns: int) -> None:
 
 
 def _become_primary(state: MirrorState, now_ns: int, claim: Claim) -> None:
-    """Begin the generation of the granted `claim`, stop receiving, and start serving as primary."""
     cause = Cause.PROMOTED
     if claim.forced:
         cause = Cause.FIRST if claim.expected == BLANK else Cause.FORCED

@@ -241,7 +241,6 @@ class MirrorCore:
         return not isinstance(event, PeerConnected) and getattr(event, "session", session) != session
 
     def _on_replica_event(self, now_ns: int, event: MirrorInput) -> None:
-        """Dispatch an `event` about this node's replica or disk to its handler."""
         match event:
             case LocalFailure():
                 self._on_failure(event.cause)
@@ -305,7 +304,6 @@ class MirrorCore:
             resigning.on_lost(state)
 
     def _on_message(self, now_ns: int, message: MirrorMessage) -> None:
-        """Dispatch a protocol `message` from the peer to its handler."""
         state = self._state
         match message:
             case Hello():
@@ -447,7 +445,6 @@ class MirrorCore:
 
 
 def _describe_verify(ended: VerifyEnded) -> str:
-    """Return the result of a verify as a sentence, such as "both replicas are equal"."""
     differ = counted(ended.differences, "difference")
     if ended.not_compared:
         return f"{counted(ended.not_compared, 'name')} could not be compared; of the others, {differ}"

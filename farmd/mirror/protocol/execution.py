@@ -110,7 +110,6 @@ def on_hello(state: MirrorState, now_ns: int) -> None:
 
 
 def _promotion_refusal(state: MirrorState, request: Promote) -> FarmError | None:
-    """Return the error that forbids the promotion `request`, or None if this node may be promoted."""
     record, peer_hello = state.record, state.peer_hello
     if state.phase is MirrorPhase.STARTING:
         return refusals.wrong_role("promote", "still starting", "Try again in a moment.")

@@ -159,7 +159,6 @@ def decode_slots(data: bytes) -> tuple[MirrorRecord, int] | None:
 
 
 def _pack_entry(entry: HistoryEntry) -> bytes:
-    """Serialize one `entry` of the history for the record's file."""
     return _ENTRY.pack(entry.generation.epoch, entry.generation.tag, entry.node, entry.at_s, _CAUSES.index(entry.cause))
 
 

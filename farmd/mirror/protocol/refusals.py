@@ -58,7 +58,6 @@ def promote_peer(state: MirrorState) -> str:
 
 
 def _promote_peer(state: MirrorState) -> str:
-    """Return the advice to promote the other node, capitalized for the start of a sentence."""
     return promote_peer(state).capitalize()
 
 

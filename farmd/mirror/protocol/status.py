@@ -265,7 +265,6 @@ def _whom_to_promote(state: MirrorState, theirs: Hello) -> Why:
 
 
 def _why_primary(state: MirrorState) -> str:
-    """Return the sentence that says whether a primary is in sync with its peer, or why it is not."""
     peer = state.peer_name
     if state.peer_sync is PeerSync.SYNCED:
         return f"in sync with {peer}"

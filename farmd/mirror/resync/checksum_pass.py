@@ -76,7 +76,6 @@ class ChecksumPass(ChecksumRun):
 
 
 def _first_findings(findings: Iterator[Difference]) -> Iterator[Difference]:
-    """Yield the first `findings`, up to MAX_FINDINGS of them and MAX_FINDING_BYTES of paths."""
     room = MAX_FINDING_BYTES
     for finding in itertools.islice(findings, MAX_FINDINGS):
         room -= len(finding.path)

@@ -95,6 +95,5 @@ def reserve_descriptors(any_fd: int) -> None:
 
 
 def _inode(fd: int) -> tuple[int, int]:
-    """Return the device and inode number of the open file `fd`."""
     status = os.fstat(fd)
     return status.st_dev, status.st_ino

@@ -228,5 +228,4 @@ def path_from(text: Any, *, root: bool = False) -> bytes:
 
 
 def _lost(why: object) -> FarmError:
-    """Return the error that the resync's connection was lost, with the cause `why`."""
     return RESYNC_CONNECTION_LOST.error(cause=why)

@@ -228,7 +228,6 @@ class LogResync:
         self.result.bytes_moved += self._sender.content_bytes
 
     def _sync_disks(self) -> None:
-        """Sync the disks of both nodes."""
         self._sender.make_durable()
 
     def _forget_sent(self) -> None:

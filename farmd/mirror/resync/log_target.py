@@ -218,7 +218,6 @@ class LogResyncTarget:
             self._clear(path)
 
     def _is_at(self, path: bytes, st: os.stat_result) -> bool:
-        """Return whether `path` names the inode that `st` describes."""
         status = self._stat(path)
         return status is not None and os.path.samestat(status, st)
 
@@ -378,7 +377,6 @@ class LogResyncTarget:
             self._missing.append(path)
 
     def _answer(self, meta: Meta, data: bytes = b"") -> None:
-        """Send the primary an ANSWER frame at once."""
         self._link.send(Op.ANSWER, meta, data)
         self._link.flush()
 
@@ -392,13 +390,11 @@ class LogResyncTarget:
         return self._cached_parent[1]
 
     def _forget_parent(self) -> None:
-        """Close the cached descriptor of the last parent directory."""
         if self._cached_parent is not None:
             os.close(self._cached_parent[1])
             self._cached_parent = None
 
     def _stat(self, path: bytes) -> os.stat_result | None:
-        """Return the `lstat` of `path` in the replica, or None if nothing is there."""
         with beneath.SuppressGone():
             if not path:
                 return os.fstat(self._root)
@@ -412,7 +408,6 @@ class LogResyncTarget:
         self._keeper.keep_now(UndoLog.keep_names, self._parent(path), [basename(path)])
 
     def _note_made(self, path: bytes) -> None:
-        """Record in the undo log that this resync has created `path`."""
         self._keeper.keep(UndoLog.note_made, self._parent(path), basename(path))
 
     def _remove(self, folder: int, names: list[bytes]) -> None:
@@ -423,7 +418,6 @@ class LogResyncTarget:
             beneath.remove_at(folder, name)
 
     def _clear(self, path: bytes) -> None:
-        """Remove whatever is at `path`."""
         st = self._stat(path)
         if st is not None:
             self._remove(self._parent(path), [basename(path)])
@@ -481,6 +475,5 @@ def _has_data(fd: int, offset: int, length: int) -> bool:
 
 
 def _punch_data(fd: int, offset: int, length: int) -> None:
-    """Punch a hole into the given range of `fd`, unless the range has no data."""
     if _has_data(fd, offset, length):  # Otherwise a hole would only free preallocated space.
         punch(fd, offset, length)

@@ -178,5 +178,4 @@ def _floor(pace: Pace) -> float:
 
 
 def _clamp_rate(pace: Pace, rate: float) -> float:
-    """Return `rate` clamped between the floor and the ceiling of `pace`."""
     return max(_floor(pace), min(rate, float(pace.ceiling_bytes_s or UNLIMITED_BYTES_S)))

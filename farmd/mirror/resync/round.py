@@ -354,7 +354,6 @@ class RoundSender:
     # ---- contents ----
 
     def _send_contents(self, work: RoundWork) -> None:
-        """Send the changed contents and attributes of the files in `work` and in the batch."""
         for path, ranges in sorted(work.files.items()):
             if path not in self._done and not excludes(self._excluded, path):
                 self._files.send_differing(path, ranges, may_make_anew=False)

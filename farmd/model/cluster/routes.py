@@ -95,5 +95,4 @@ def _marks(owners: bytes, node: int) -> int:
 
 
 def _bytes(number: int) -> bytes:
-    """Convert an integer with one byte per bucket back into a map of buckets."""
     return number.to_bytes(BUCKETS, "little")

@@ -19,7 +19,6 @@ _MASK = (1 << 64) - 1
 
 
 def _rotl(value: int, bits: int) -> int:
-    """Rotate the 64-bit `value` left by `bits`."""
     return ((value << bits) | (value >> (64 - bits))) & _MASK
 
 

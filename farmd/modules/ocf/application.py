@@ -100,7 +100,6 @@ class ApplicationAgents:
             return AgentEnd(agent, "stop", 1, reason(error))
 
     async def _run(self, agent: OcfAgent, action: str) -> AgentEnd:
-        """Run `action` of the OCF `agent` in the control group of the module's scripts, and return its result."""
         await self._calls.load_meta_data(agent)
         timeout_s = self._calls.meta(agent).timeout_s(agent, action) + GRACE_S
         end = await self._scripts.run_command(

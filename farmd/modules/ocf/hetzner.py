@@ -131,7 +131,6 @@ class _HetznerApi:
             pause_s = min(2 * pause_s, _MOST_PAUSE_S)
 
     def _exchange(self, method: str, path: str, body: object) -> tuple[int, str, bytes]:
-        """Send one HTTP request to Hetzner's API, and return the status, the `RateLimit-Limit` header and the body."""
         timeout_s = max(min(self._deadline_s - time.monotonic(), _REQUEST_S), 0.1)
         context = tls.public() if self._url.scheme == "https" else None
         server = HttpEndpoint(str(self._url.hostname), self._url.port or (443 if context else 80), timeout_s, context)

@@ -75,7 +75,6 @@ class _Output:
 
 
 def _print_line(line: bytes) -> None:
-    """Write `line` to standard output, ignoring errors."""
     with contextlib.suppress(OSError):  # A full disk must not break off a stop.
         os.write(1, line + b"\n")
 

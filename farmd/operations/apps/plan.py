@@ -112,7 +112,6 @@ def show_plan(cluster: Clients, plan: AppPlan, source: str) -> Steps[None]:
 
 
 def _host_errors(app: AppConfig, modules: Mapping[str, str]) -> list[ValidationError]:
-    """Return an error for each of the host names of `app` that another of `modules` has."""
     errors = []
     for module, text in modules.items():
         for host in module_values(text).get("site", {}).get("hosts", ()):

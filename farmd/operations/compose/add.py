@@ -186,7 +186,6 @@ def _parse_port(text: str) -> translation.ServedPort:
 
 
 def _notes(project: PlainProject, stack: Stack, new: NewModule, *, has_clients: bool) -> Iterator[str]:
-    """Yield what the operator should know of the module `new` for `stack`, which is made from `project`."""
     services = listed(list(stack.services))
     if project.options:
         yield f"the project {project.name} was started with {shlex.join(project.options)}, and farmd goes by that"

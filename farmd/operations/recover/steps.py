@@ -119,7 +119,6 @@ class Recovery:
     # ---- looking ----
 
     def _on(self, node: str) -> Clients:
-        """Return the factory of API clients for `node`, which may be the local node."""
         return self._cluster.on(None if node == self._me else node)
 
     def _ask_nodes(self) -> ClusterDiagnosis:
@@ -250,7 +249,6 @@ class Recovery:
     # ---- the end ----
 
     def _still_down(self, down: list[str]) -> FarmError:
-        """Return the error for the services `down`, which are still unserved after the recovery."""
         health = self._health
         problem = next((candidate for candidate in health.problems if candidate.get("module") in down), None)
         return recovery.STILL_DOWN.error(

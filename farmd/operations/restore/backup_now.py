@@ -27,7 +27,6 @@ def back_up_now(cluster: Clients, module: ModuleConfig) -> Steps[None]:
     yield Progress("backup", f"{maker} clones its replica of {name}, and runs the backup command", maker)
 
     def has_ended() -> bool:
-        """Fetch the state of the module's backups, and return whether the one that was asked for is over."""
         nonlocal backup
         backup = client.module(name).data.get("backup", backup)
         return not backup.get("asked")

@@ -183,10 +183,8 @@ def _real_paths(module: ModuleConfig, states: dict[str, PairNodeState], primary:
 
 
 def _wait_for_primary(cluster: Clients, module: str, nodes: list[str]) -> Steps[bool]:
-    """Wait until one of `nodes` is the primary of `module`, and return whether one is."""
 
     def has_primary() -> bool:
-        """Return whether one of the nodes has the directories mounted."""
         return any(state.is_primary for state in pair_states(cluster, module, nodes).values())
 
     return (yield from wait(has_primary, _PRIMARY_S, what=f"the primary of {module}", every_s=_POLL_S))

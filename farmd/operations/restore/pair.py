@@ -54,7 +54,6 @@ def wait_for_standby(cluster: Clients, module: str, standby: str) -> Steps[None]
     state = f"{standby} does not answer"
 
     def is_ready() -> bool:
-        """Fetch the standby's state, and return whether it is ready with a replica that is in sync."""
         nonlocal state
         for node_state in pair_states(cluster, module, [standby]).values():
             state = condition(node_state.module)

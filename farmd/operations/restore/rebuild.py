@@ -112,7 +112,6 @@ def with_data_in_place(
 
 
 def _warn_of_lacks(cluster: Clients, first: FirstRestore, fetched: RestoreOutcome) -> Steps[None]:
-    """Warn of shared paths that the `fetched` backup lacks, and of owners whose ids differ on the standby."""
     module = first.restore.module
     if lacking := [path for path in first.job.shared_paths if path not in fetched.shared_paths]:
         text = f"the backup of {module} lacks {listed(lacking)}, so the files that are there now are published"

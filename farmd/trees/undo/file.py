@@ -198,7 +198,6 @@ def start_writeback(fd: int) -> None:
 
 
 def _with_crc(head: bytes) -> bytes:
-    """Return `head` followed by its CRC-32."""
     return head + zlib.crc32(head).to_bytes(4, "little")
 
 

@@ -266,7 +266,6 @@ def listing(folder: int) -> list[tuple[bytes, int, bool]]:
 
 
 def _inode_number(folder: int, name: bytes) -> int:
-    """Return the inode number of `name` in `folder`, or 0 if there is no such name."""
     with SuppressGone(errno.ENAMETOOLONG):
         return os.stat(name, dir_fd=folder, follow_symlinks=False).st_ino
     return 0

@@ -142,7 +142,6 @@ class Rollback:
             self._handles.pop(number, None)
 
     def _in_attic(self) -> list[tuple[bytes, int]]:
-        """Return the name and inode number of each file that is preserved in the attic."""
         return [(name, number) for name, number, _ in listing(self._attic) if name == b"%d" % number]
 
     def _old_tree(self) -> Iterator[int]:
@@ -229,7 +228,6 @@ class Rollback:
                         beneath.link_inode(fd, folder, name)
 
     def _restore_inode(self, number: int, old: _OldInode) -> None:
-        """Restore the `old` size, contents and attributes of the inode `number`."""
         if stat.S_ISREG(old.facts["type"]):
             with self._open_file(number) as fd:
                 attributes.give_size(fd, old.facts["size"])

@@ -119,7 +119,6 @@ class Announcer:
             self._wire = None
 
     def _cancel(self) -> None:
-        """Cancel the pending rounds and bursts of announcements."""
         for timer in self._timers:
             timer.cancel()
         self._timers = []

@@ -120,7 +120,6 @@ class Directed:
         self._send_macs(sender)
 
     def _send_macs(self, to: NodeId | None) -> None:
-        """Send the MAC addresses of this node's interfaces to the node `to`, or to all peers if it is None."""
         macs = [mac_of(name, self._ask) for name in self._interfaces]
         if len(macs) < _MOST_MACS:
             macs.append(READS_TTL)

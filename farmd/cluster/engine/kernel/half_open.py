@@ -73,6 +73,5 @@ class HalfOpenTeller:
             loop.call_soon_threadsafe(self._flush)
 
     def _flush(self) -> None:
-        """Send the queued `HalfOpen` messages."""
         while self._messages:
             self._send(self._messages.popleft())

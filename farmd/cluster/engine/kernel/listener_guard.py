@@ -209,7 +209,6 @@ class ListenerGuard:
             return unsure
 
     def _poll_later(self, after_s: float = _POLL_EVERY_S) -> None:
-        """Schedule the next search for listeners that are back."""
         self._timer = asyncio.get_running_loop().call_later(after_s, self._poll)
 
     def _poll(self) -> None:

@@ -270,7 +270,6 @@ def is_taken(addresses: Iterable[object], port: int) -> bool:
 
 
 def _read_datagrams(own: socket.socket, limit: int, largest: int) -> list[Arrival]:
-    """Read up to `limit` datagrams of at most `largest` bytes from `own`, each with its timestamp and source."""
     taken: list[Arrival] = []
     for _ in range(limit):
         try:

@@ -448,7 +448,6 @@ class Channel:
         return body
 
     def _derive_cipher(self, key_id: int, sender: NodeId, boot: BootId) -> SenderCipher:
-        """Derive the cipher for one sender and boot id from the ring's key `key_id`, by HKDF."""
         info = b"farmd" + struct.pack(">IH", self._cluster, sender)
         derived = HKDF(algorithm=SHA256(), length=64, salt=struct.pack(">Q", boot), info=info)
         return SenderCipher(derived.derive(self._ring.keys[key_id]))

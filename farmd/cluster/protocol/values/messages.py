@@ -370,7 +370,6 @@ def _pack_prevote_reply(message: PreVoteReply) -> bytes:
 
 
 def _read_prevote_reply(reader: Reader) -> PreVoteReply:
-    """Read the body of a `PreVoteReply` message."""
     granted = reader.flag()
     ballot, adopted, highest = reader.ballot(), reader.ballot(), reader.ballot()
     remaining = reader.many(MAX_NODES, lambda: reader.take(_REMAINING))

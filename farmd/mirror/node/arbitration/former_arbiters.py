@@ -45,6 +45,5 @@ class FormerArbiters:
         return {arbiter for arbiter, then in self._left_at.items() if then == str(generation)}
 
     def _write(self) -> None:
-        """Save the current and former arbiters to the file, ignoring errors."""
         with suppress(OSError):
             self._file.set(json.dumps([self._current, self._left_at]).encode())

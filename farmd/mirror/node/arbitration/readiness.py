@@ -215,7 +215,6 @@ class FailoverCheck:
 
     @property
     def _peer(self) -> str:
-        """The peer's name for messages, such as "node 2"."""
         return f"node {self._agent.config.other}"
 
     @property

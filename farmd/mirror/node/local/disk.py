@@ -86,7 +86,6 @@ class RecordFile:
         self.record = record
 
     def _write_older_slot(self, record: MirrorRecord) -> None:
-        """Durably overwrite the older of the file's two slots with `record`."""
         counter = self._counter + 1
         write_all(self._fd, encode_slot(record, counter), (counter % 2) * SLOT_BYTES)
         self._counter = counter
@@ -118,7 +117,6 @@ def refuse_read_only(config: MirrorConfig, folder: Path, *, peer_is_primary: boo
 
 
 def _how_to_remount(place: Path, first: str = "") -> str:
-    """Return the advice to remount `place` writable, after the steps in `first`."""
     return f"If `dmesg` shows no error, run {first}`mount -o remount,rw {shlex.quote(str(place))}`"
 
 
@@ -228,7 +226,6 @@ def names_errno(failure: str, *numbers: int) -> bool:
 
 
 def _has_no_room(place: Path) -> bool:
-    """Return whether the file system of `place` is almost out of blocks or inodes."""
     disk = os.statvfs(place)
     if disk.f_ffree < min(_NO_INODES, disk.f_files // 100):
         return True

@@ -158,7 +158,6 @@ class Mounting:
             raise
 
     def _emit(self, event: DataEvent) -> None:
-        """Forward an event of the data path to the agent."""
         self._send(calls.WorkerEvent.FAMILY[event.kind](event.code, event.text))
 
     def _go_alone(self, *, unless_attached: bool) -> None:

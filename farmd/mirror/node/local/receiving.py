@@ -225,5 +225,4 @@ def _drop_record_before_resync(path: str) -> None:
 
 
 def _keys(target: calls.TargetSettings) -> Keys | None:
-    """Return the TLS keys that `target` names, or None if the mirror has none."""
     return Keys(Path(target.keys)) if target.keys else None

@@ -317,7 +317,6 @@ class ReplicaSnapshot:
 
     @property
     def _places_text(self) -> str:
-        """The snapshot's folders, as a list for messages."""
         return ", ".join(map(str, self._files.places))
 
     def _make(self, record: MirrorRecord, at_s: int) -> None:

@@ -81,7 +81,6 @@ async def watch_for_hanging_receiver(agent: Agent) -> None:
 
 
 def _describe_hang(agent: Agent, stuck: set[str], limit_s: float) -> str:
-    """Return the sentence that says which disk has hung for over `limit_s`, judged by the `stuck` threads' names."""
     places = list(agent.config.paths)
     if stuck != {FUSE_THREAD_NAME}:  # The other threads sync the replica, or write the activity log.
         places.append(agent.folder)

@@ -48,9 +48,7 @@ class OldApplication:
         self._notify_peer()
 
     def _notify_peer(self) -> None:
-        """Tell the peer whether this node's old application may still run."""
         self._peer.send_message(OldApplicationState(self.might_run).encode())
 
     def _on_peer_state(self, message: OldApplicationState) -> None:
-        """Remember, for the present connection, whether the peer's old application may still run."""
         self._said_in_session = self._peer.session if message.may_run else None

@@ -109,7 +109,6 @@ class Comparisons:
             raise COMPARISON_RUNNING.error(command=what.name.lower(), running=running.what)
 
     async def _run_job(self, job: Job, work: Coroutine[Any, Any, dict[str, Any]]) -> None:
-        """Await the comparison `work`, and store its result or error in `job`."""
         try:
             job.result = await work
             job.state = "done"

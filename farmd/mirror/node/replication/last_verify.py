@@ -26,7 +26,6 @@ class LastVerify:
     """The finding of the last verify on either node."""
 
     def __init__(self, config: MirrorConfig, peer: MirrorPeer, folder: Path) -> None:
-        """Load the last verify's result from the state `folder`, and handle the results that `peer` sends."""
         self._config, self._peer, self._flag = config, peer, FlagFile(folder / VERIFY_FINDING)
         self.on_finding: Callable[[bool], None] = lambda _: None
         """Called whenever a finding is saved: with True if the replicas differ, else with False."""
@@ -91,7 +90,6 @@ class LastVerify:
         return VerifyFinding(self.differences, self._not_compared, self._unreadable_on).encode()
 
     def _adopt(self, message: VerifyFinding) -> None:
-        """Replace the last verify's result in memory by the counts in `message`."""
         self.differences, self._not_compared = message.differences, message.not_compared
         self._unreadable_on, self._is_damaged = message.unreadable_on, False
 

@@ -185,7 +185,6 @@ class SecondarySide:
             self._syncing = asyncio.create_task(self._sync())
 
     async def _sync(self) -> None:
-        """Sync the replica to its disk in a thread, and call `on_failed_disk` if that fails."""
         try:
             await asyncio.to_thread(self._journal.sync)
         except OSError:  # Linux reports a failed write only once, so `sync` has flagged the replica as untrusted.
@@ -381,7 +380,6 @@ class SecondarySide:
         return answer
 
     def _fail_outcomes(self, cause: str) -> None:
-        """End every running pass and resync with the error `cause`."""
         for token, outcome in self._outcomes.items():
             if not outcome.done():
                 outcome.set_result(calls.PassEnded(token, error=cause))
@@ -392,7 +390,6 @@ class SecondarySide:
             await calls.PacePass(read_bytes_s).send(child.do)
 
     def _target_settings(self, token: int) -> calls.TargetSettings:
-        """Return the settings that the receiving process needs for the pass or resync with `token`."""
         keys, peer = self._config.keys, node_name(self._config.other)
         before = f"{through(self._receiver_folder)}/{self._snapshot.before.name}"
         return calls.TargetSettings(token, self._config.exclude, keys, peer, before)
