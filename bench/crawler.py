@@ -32,9 +32,9 @@ from bench.report import percentile, publish
 from farmd.config import edit
 from farmd.lab import netns, visits
 from farmd.lab.plan import VIP
-from farmd.lab.site import ReferenceSite
 from farmd.model.network.rules import Address
 from tests.support.reference_site import edit_module, site_servers
+from tests.support.website import ReferenceSite
 
 LIMITS = (3, 10)
 LONG_LIST = 100_000

@@ -22,9 +22,9 @@ from farmd.lab import visits
 from farmd.lab.crowd import PageView
 from farmd.lab.plan import VIP
 from farmd.lab.pool import PoolFault, new_certificate
-from farmd.lab.site import HTTPS_PORT, SITE_CONFIG, ReferenceSite
 from farmd.model.network.rules import Address, Affinity
 from tests.support.reference_site import MODULE_FILE, edit_module, site_servers
+from tests.support.website import HTTPS_PORT, SITE_CONFIG, ReferenceSite
 
 RATE = 150
 REQUESTS = 2400

@@ -28,11 +28,11 @@ from farmd.lab import load, netns, visits
 from farmd.lab.crowd import PlannedCrowd
 from farmd.lab.plan import PORT_BY_CONNECTION, VIP
 from farmd.lab.pool import ASSETS, PoolFault
-from farmd.lab.site import HTTPS_PORT, UNIT, ReferenceSite
 from farmd.lab.visits import PlannedVisit
 from farmd.model.network.rules import Address
 from tests.support.proxied_site import PACKAGES, give_up_sessions, put_proxy_before, wait_proxied
 from tests.support.reference_site import site_servers
+from tests.support.website import HTTPS_PORT, UNIT, ReferenceSite
 
 FARMD = "farmd"
 VISITORS = ("browsers", "cdn")

@@ -13,9 +13,9 @@ import time
 from collections import Counter
 
 from farmd.lab.crowd import PlannedCrowd
-from farmd.lab.site import ReferenceSite
 from farmd.model.cluster.nodes import Power
 from tests.support.reference_site import failed, reference_site, share_changes
+from tests.support.website import ReferenceSite
 
 
 def main() -> int:

@@ -22,9 +22,9 @@ from pathlib import Path
 from bench.cost.growth import pss_mb, spent_ns
 from bench.report import publish, table
 from farmd.lab.servers import Server
-from farmd.lab.site import ReferenceSite
 from tests.servers.conftest import newest_package
 from tests.support.reference_site import site_with_database
+from tests.support.website import ReferenceSite
 
 _ROLES = {"primary": "node1", "standby": "node2", "website only": "node3"}
 _GOALS = {"cpu_percent": 2 / 3, "memory_mb": 2 / 3, "agent_percent": 1 / 4}

@@ -14,8 +14,8 @@ import sys
 import time
 
 from bench.report import publish, table
-from farmd.lab.site import CODE, START_S, ReferenceSite, release_files
 from tests.support.reference_site import failed, reference_site
+from tests.support.website import CODE, START_S, ReferenceSite, release_files
 
 GOAL_S = 5.0
 _SETTLE_S = 10.0

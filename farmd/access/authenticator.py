@@ -99,7 +99,7 @@ class Authenticator:
         return self._read_session(self._ring, text.removeprefix(_SESSION))
 
     def renewed(self, text: str) -> str:
-        """Return the session `text` sealed anew, with the current time as its last use.
+        """Return the session `text` signed anew, with the current time as its last use.
 
         Raises NotPermitted if the session is invalid or has ended.
         """

@@ -1,13 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Passes say who their bearer is, sealed with the cluster's key: every node believes them, farm-web cannot make one.
+"""Passes say who their bearer is, signed with the cluster's key: every node believes them, farm-web cannot make one.
 
-Pure. The text is `CLAIMS.SEAL`, both in base64url; CLAIMS is a JSON list. There are three kinds:
+Pure. The text is `CLAIMS.SIGNATURE`, both in base64url; CLAIMS is a JSON list. There are three kinds:
 
 - a *pass between nodes*: [name, role, issued, request]. It is good for an hour, and only for the request whose digest
   it holds. An eavesdropper can at most repeat that request within the hour.
 - a *session* of a person: [name, began, seen]. It ends after half an hour without use, and after twelve hours at most
   (for the role `monitor`: only after 30 days). It also ends when the password changes or the account is removed,
-  because the password's hash is part of the seal, and when the cluster drops the key with which it began. Those
+  because the password's hash is part of the signature, and when the cluster drops the key with which it began. Those
   whose users have signed out are listed in `signouts`.
 - a *ticket*: continues a session at another server's console. It is good for two minutes, and only from the address of
   the browser that got it. So a thief cannot use it, and an attacker cannot sign a victim in with the attacker's ticket.
@@ -54,7 +54,7 @@ class LoginSession:
     """With fractions of a second, so that it tells two sessions of one person apart."""
     seen_s: int
     key_id: int | None = field(default=None, compare=False)
-    """The key that has sealed it; None for a new session. Renewals and tickets keep that key: otherwise a session
+    """The key that has signed it; None for a new session. Renewals and tickets keep that key: otherwise a session
     that was forged with a stolen key would survive a change of keys by being used during it."""
 
     @property
@@ -69,17 +69,17 @@ def digest(method: str, target: str, body: bytes) -> str:
 
 
 def issue(ring: KeyRing, caller: Caller, now_s: float, request: str) -> str:
-    """Return a sealed pass with which another node accepts `caller` for the one request with the digest `request`.
+    """Return a signed pass with which another node accepts `caller` for the one request with the digest `request`.
 
     `now_s` is this node's wall clock.
     """
-    return _sealed(ring.keys[ring.active], "pass", [caller.name, caller.role, int(now_s), request])
+    return _signed(ring.keys[ring.active], "pass", [caller.name, caller.role, int(now_s), request])
 
 
 def read(ring: KeyRing, text: str, now_s: float) -> tuple[Caller, str]:
     """Verify a pass from another node, and return its caller and the digest of its request.
 
-    Raises NotPermitted if no key of this cluster has sealed it, or it has expired.
+    Raises NotPermitted if no key of this cluster has signed it, or it has expired.
     """
     opened = _opened(ring, "pass", text)
     if opened is None:
@@ -91,10 +91,10 @@ def read(ring: KeyRing, text: str, now_s: float) -> tuple[Caller, str]:
 
 
 def session_text(ring: KeyRing, account: Account, session: LoginSession, address: str = "") -> str:
-    """Return the sealed text of `session`; with an `address`, the text of a ticket for that address."""
+    """Return the signed text of `session`; with an `address`, the text of a ticket for that address."""
     claims = [session.name, session.began_s, session.seen_s]
     key_id = ring.active if session.key_id is None else session.key_id
-    return _sealed(ring.keys[key_id], _kind(account, address), claims)
+    return _signed(ring.keys[key_id], _kind(account, address), claims)
 
 
 def read_session(
@@ -121,37 +121,37 @@ def read_session(
 
 
 def _kind(account: Account, address: str) -> str:
-    """Return the context that a session's seal covers: the password's hash, and for a ticket the `address`."""
+    """Return the context that a session's signature covers: the password's hash, and for a ticket the `address`."""
     return f"ticket {address} {account.secret}" if address else f"session {account.secret}"
 
 
-def _sealed(key: bytes, kind: str, claims: list[Any]) -> str:
-    """Return the text `CLAIMS.SEAL` for `claims`, sealed with `key` for the purpose `kind`."""
+def _signed(key: bytes, kind: str, claims: list[Any]) -> str:
+    """Return the text `CLAIMS.SIGNATURE` for `claims`, signed with `key` for the purpose `kind`."""
     data = json.dumps(claims).encode()
-    return f"{base64.urlsafe_b64encode(data).decode()}.{base64.urlsafe_b64encode(_seal(key, kind, data)).decode()}"
+    return f"{base64.urlsafe_b64encode(data).decode()}.{base64.urlsafe_b64encode(_signature(key, kind, data)).decode()}"
 
 
 def _opened(ring: KeyRing, kind: str, text: str) -> tuple[int, list[Any]] | None:
-    """Return the key id and the claims of `text` if a key of `ring` has sealed them for `kind`; otherwise None."""
+    """Return the key id and the claims of `text` if a key of `ring` has signed them for `kind`; otherwise None."""
     first, _, second = text.partition(".")
     try:
-        data, seal = base64.urlsafe_b64decode(first), base64.urlsafe_b64decode(second)
+        data, signature = base64.urlsafe_b64decode(first), base64.urlsafe_b64decode(second)
     except ValueError:
         return None
     for key_id, key in ring.keys.items():
-        if hmac.compare_digest(_seal(key, kind, data), seal):
+        if hmac.compare_digest(_signature(key, kind, data), signature):
             return key_id, json.loads(data)
     return None
 
 
 def _claimed_name(text: str) -> str:
-    """Return the account name in the claims of `text`, without checking the seal; empty if it is malformed."""
+    """Return the account name in the claims of `text`, without checking the signature; empty if it is malformed."""
     try:
         return str(json.loads(base64.urlsafe_b64decode(text.partition(".")[0]))[0])
     except (ValueError, LookupError, TypeError, RecursionError):
         return ""
 
 
-def _seal(key: bytes, kind: str, data: bytes) -> bytes:
+def _signature(key: bytes, kind: str, data: bytes) -> bytes:
     """Return the HMAC-SHA256 of `data` under `key`, bound to the purpose `kind`."""
     return hmac.digest(key, f"farmd {kind}\n".encode() + data, "sha256")

@@ -14,12 +14,12 @@ PATIENCE_S = 300.0
 """By default, a guest's other checks must fail for this long. A guest answers nothing while it reboots or updates."""
 
 # farmd's own files in a guest's folder.
-DEFINITION_FILE, MEMORY_FILE, SEAL_FILE = "domain.xml", "memory.image", "memory.json"
+DEFINITION_FILE, MEMORY_FILE, MANIFEST_FILE = "domain.xml", "memory.image", "memory.json"
 OFF_FILE = "shut-down"
 """Exists while the guest is off on purpose, so that no failover or move starts it."""
 AUTOSTART_FILE = "autostart"
 """Exists if libvirt started the guest at boot before farmd had it."""
-OWN_FILES = (DEFINITION_FILE, MEMORY_FILE, SEAL_FILE, OFF_FILE, AUTOSTART_FILE)
+OWN_FILES = (DEFINITION_FILE, MEMORY_FILE, MANIFEST_FILE, OFF_FILE, AUTOSTART_FILE)
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,7 +29,7 @@ from farmd.config.farm import reader
 from farmd.config.farm.values import Member, ServerConfig
 from farmd.daemon.admin.access_lists import AccessLists
 from farmd.daemon.admin.certificate import ServerCertificate
-from farmd.daemon.admin.errands import ErrandRoutes
+from farmd.daemon.admin.console_jobs import ConsoleJobRoutes
 from farmd.daemon.admin.load import ServerLoad
 from farmd.daemon.admin.openid import OpenIdRoutes
 from farmd.daemon.admin.operations import Operations
@@ -196,7 +196,7 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
     coordinator.running_operations = lambda: [record.ident for record in operations.book.open if record.is_running]
     daemon.add(operations)
     daemon.add(Uploads(config.state_dir, config.me.name, operations))
-    daemon.add(ErrandRoutes(config, daemon.launcher, operations))
+    daemon.add(ConsoleJobRoutes(config, daemon.launcher, operations))
     daemon.add(PackageUpgrade(config.state_dir, operations, daemon.emit))
     daemon.add(Patching(config, daemon.launcher, operations))
     daemon.add(RestoreRoutes(config.state_dir, daemon.launcher))

@@ -5,8 +5,8 @@
 wire, `probe`, `connections` and `load` put traffic on it, `demo` is `farmctl lab demo`. The demo, the tests and the
 benches all stand on `farmd.lab.lab.Lab`.
 
-`site` is the reference site on whole servers: nginx before the application of `pool`. `visits` plans its visitors,
-`crowd` carries a plan out, and `chromium` is a real one. `pool_site` has that application in a lab of namespaces.
+`pool` is a web application, and `pool_site` puts it into a lab. `visits` plans its visitors, and `crowd` carries a
+plan out.
 
 `Lab.down` removes a lab in any state, also after its builder has died. The lab keeps no list of processes, which a
 crash would make wrong: whatever runs in its namespaces belongs to it.

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Saves a guest's memory into its folder, and restores it from there.
 
-Saved memory fits only the disks of its own moment. So it counts only with a *seal*, which is written after the guest
-has ended, and durably deleted before the guest runs again. The mirror keeps that order on both nodes. The seal also has
-each disk's size and time, against a disk that somebody has replaced.
+Saved memory fits only the disks of its own moment. So it counts only with a *manifest*, which is written after the
+guest has ended, and durably deleted before the guest runs again. The mirror keeps that order on both nodes. The
+manifest also has each disk's size and time, against a disk that somebody has replaced.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from xml.sax.saxutils import quoteattr
 from farmd.base.files.durable import sync_folder
 from farmd.base.files.handles import scoped
 from farmd.base.phrases import in_bytes
-from farmd.config.libvirt_guests import MEMORY_FILE, SEAL_FILE
+from farmd.config.libvirt_guests import MANIFEST_FILE, MEMORY_FILE
 from farmd.libvirt import virsh
 from farmd.libvirt.domain_xml import DomainXml
 from farmd.libvirt.node_files import read_value, write_value
@@ -35,7 +35,7 @@ _WAY_BACK_S = 60.0
 
 
 @dataclass(frozen=True, slots=True)
-class MemorySeal:
+class MemoryManifest:
     """Says that the saved memory is whole, and to which disks it belongs."""
 
     node: str
@@ -46,10 +46,13 @@ class MemorySeal:
     failed_s: float = 0.0
     """The Unix time of the first failed restore."""
 
-    def after_failure(self, node: str, now_s: float) -> MemorySeal | None:
-        """Return the seal after a restore has failed on `node`; None if the memory is given up."""
+    def after_failure(self, node: str, now_s: float) -> MemoryManifest | None:
+        """Return the manifest after a restore has failed on `node`; None if the memory is given up."""
         failed_s = self.failed_s or now_s
-        return replace(self, failed_s=failed_s) if node != self.node and 0 <= now_s - failed_s < _WAY_BACK_S else None
+        if node == self.node:
+            return None
+        may_go_back = 0 <= now_s - failed_s < _WAY_BACK_S
+        return replace(self, failed_s=failed_s) if may_go_back else None
 
 
 class SavedMemory:
@@ -59,7 +62,7 @@ class SavedMemory:
         self._domain = domain
         self._node = node
         self._image = folder / MEMORY_FILE
-        self._seal_file = folder / SEAL_FILE
+        self._manifest_file = folder / MANIFEST_FILE
 
     def save(self, report: Callable[[str], None]) -> None:
         """Write the guest's memory while the guest runs on, and end the guest. `report` gets the progress.
@@ -83,7 +86,7 @@ class SavedMemory:
                     if idle_polls > _MOST_IDLE_POLLS:
                         self._domain.run("domjobabort")
             saving.result()
-        self._write_seal(guest, was_paused=was_paused)
+        self._write_manifest(guest, was_paused=was_paused)
 
     def _follow_save(self, report: Callable[[str], None]) -> int:
         """Take one step beside a running save, and return how many bytes that has written."""
@@ -100,41 +103,41 @@ class SavedMemory:
 
     def follow_files(self, new_paths: Mapping[str, str]) -> None:
         """Make the saved memory, if there is any, fit a guest whose files have got `new_paths`."""
-        if seal := read_value(MemorySeal, self._seal_file):
+        if manifest := read_value(MemoryManifest, self._manifest_file):
             saved = DomainXml(virsh.virsh("save-image-dumpxml", str(self._image), "--security-info"))
             text = saved.with_paths(new_paths)
             virsh.virsh("save-image-define", str(self._image), "/dev/stdin", text=text)
-            self._write_seal(DomainXml(text), was_paused=seal.was_paused)
+            self._write_manifest(DomainXml(text), was_paused=manifest.was_paused)
 
-    def _write_seal(self, guest: DomainXml, *, was_paused: bool) -> None:
-        """Seal the saved memory for the present disks of `guest`."""
+    def _write_manifest(self, guest: DomainXml, *, was_paused: bool) -> None:
+        """Record that the saved memory belongs to the present disks of `guest`."""
         stamps = {disk.path: _stamp(disk.path) for disk in guest.written_disks()}
-        write_value(MemorySeal(self._node, stamps, was_paused), self._seal_file)
+        write_value(MemoryManifest(self._node, stamps, was_paused), self._manifest_file)
 
-    def fitting_seal(self) -> MemorySeal | None:
-        """Return the seal of the saved memory; None if there is none, or the disks have changed since."""
-        seal = read_value(MemorySeal, self._seal_file)
-        return seal if seal and all(_stamp(path) == stamp for path, stamp in seal.disks.items()) else None
+    def fitting_manifest(self) -> MemoryManifest | None:
+        """Return the manifest of the saved memory; None if there is none, or the disks have changed since."""
+        manifest = read_value(MemoryManifest, self._manifest_file)
+        return manifest if manifest and all(_stamp(path) == stamp for path, stamp in manifest.disks.items()) else None
 
     def restore_paused(self) -> None:
-        """Load the saved memory into a paused guest. `unseal` must come before the guest goes on."""
+        """Load the saved memory into a paused guest. `invalidate` must come before the guest goes on."""
         virsh.virsh("restore", str(self._image), "--paused", timeout_s=None)
 
-    def keeps_for_way_back(self, seal: MemorySeal, now_s: float) -> bool:
-        """Record that the restore of `seal` has failed here, and return whether the memory is still worth keeping."""
-        if kept := seal.after_failure(self._node, now_s):
-            write_value(kept, self._seal_file)
+    def keeps_for_way_back(self, manifest: MemoryManifest, now_s: float) -> bool:
+        """Record that the restore of `manifest` has failed here, and return whether the memory is worth keeping."""
+        if kept := manifest.after_failure(self._node, now_s):
+            write_value(kept, self._manifest_file)
         return kept is not None
 
-    def unseal(self) -> None:
+    def invalidate(self) -> None:
         """Make sure that no node ever restores the saved memory."""
-        if self._seal_file.exists():
-            self._seal_file.unlink()
-            sync_folder(self._seal_file.parent)
+        if self._manifest_file.exists():
+            self._manifest_file.unlink()
+            sync_folder(self._manifest_file.parent)
 
     def discard(self) -> None:
         """Delete the saved memory. For a large one that takes a while."""
-        self.unseal()
+        self.invalidate()
         self._image.unlink(missing_ok=True)
 
 

@@ -98,27 +98,27 @@ class GuestRunner:
             self._tend_fence()
             return
         virsh.end_drills()
-        seal = self._memory.fitting_seal()
-        if seal is not None:
+        manifest = self._memory.fitting_manifest()
+        if manifest is not None:
             self._report("its memory is being restored")
             try:
                 self._memory.restore_paused()
             except OSError as error:
-                if self._memory.keeps_for_way_back(seal, time.time()):
+                if self._memory.keeps_for_way_back(manifest, time.time()):
                     raise
                 _log(f"its memory cannot be restored, so it boots: {reason(error)}")
-                seal = None
-        self._memory.unseal()
-        if seal is None:
+                manifest = None
+        self._memory.invalidate()
+        if manifest is None:
             self._domain.run("start", "--paused", "--force-boot", timeout_s=None)
         self._taps = DomainXml(self._domain.running_definition()).taps()
         self._fence.cover(self._taps, self._settings.group)
-        stays_paused = seal is not None and seal.was_paused
+        stays_paused = manifest is not None and manifest.was_paused
         if not stays_paused:
             self._domain.run("resume")
-        _log("it boots" if seal is None else f"it goes on where it was on {seal.node}")
+        _log("it boots" if manifest is None else f"it goes on where it was on {manifest.node}")
         self._power = GuestPower.PAUSED if stays_paused else GuestPower.RUNS
-        self._origin = GuestStanding.BOOTED if seal is None else GuestStanding.RESUMED
+        self._origin = GuestStanding.BOOTED if manifest is None else GuestStanding.RESUMED
         self._report("")
         self._tend_fence()
 

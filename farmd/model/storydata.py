@@ -13,7 +13,7 @@ WHOLE_CLUSTER = "the cluster"
 
 
 class StoryCell(TypedDict):
-    """A node's state from one row of a story on: a slab of the console, a word, and for how many rows it lasts."""
+    """A node's state from one row of a story on: a tile of the console, a word, and for how many rows it lasts."""
 
     state: str
     word: str

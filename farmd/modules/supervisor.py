@@ -152,7 +152,7 @@ class ModuleSupervisor:
         self._restarting: tuple[str, ...] = ()
         """`_only` of the running transition."""
         self._steadying: asyncio.TimerHandle | None = None
-        self._owes_state = False
+        self._has_new_state = False
         """An event about the module's state waits until the application is mended."""
         self._configuring: asyncio.Task[None] | None = None
         self._early_commands: list[tuple[str, str]] = []
@@ -647,7 +647,7 @@ class ModuleSupervisor:
             self._only = only or services_to_restart(self.config, ())
         commands = self.machine.finished(failure, time.monotonic(), is_lack=lacks)
         if self.machine.busy is None and not failure:
-            self._owes_state = True
+            self._has_new_state = True
             self._emit_state()
         self._execute(commands)
 
@@ -658,13 +658,13 @@ class ModuleSupervisor:
         """
         if self._steadying is not None:
             self._steadying.cancel()
-        if not self._owes_state or self.machine.busy is not None:
+        if not self._has_new_state or self.machine.busy is not None:
             return
         if left_s := self.machine.unsteady_for_s(time.monotonic()):
             if left_s < inf:
                 self._steadying = asyncio.get_running_loop().call_later(left_s + _REST_S, self._emit_state)
             return
-        self._owes_state, self._emitted_state = False, self.state
+        self._has_new_state, self._emitted_state = False, self.state
         self._outside.emit(ModuleEventType.STATE, f"is {self.state}", "", {"runs": self.machine.serves})
 
     async def _before_start(self) -> None:

@@ -210,7 +210,7 @@ class _Rollout:
         self._leases = roll.leases
         self._release = release
         self._order = order
-        self._owes_canary = bool(order.canary_percent)
+        self._needs_canary = bool(order.canary_percent)
         self._switched: list[str] = []
         self._draining = ""
         self._out = ""
@@ -225,7 +225,7 @@ class _Rollout:
         nodes = [node for node in self._roll.nodes if node in self._release.nodes]
         if self._order.action == "publish":  # The edit is on its disk already, where any reload would load it.
             nodes.sort(key=lambda node: node == self._leases.me)
-        if self._owes_canary:
+        if self._needs_canary:
             serving = [node for node in nodes if well_served(self._leases.held[node])]
             if len(serving) < 2:
                 raise rolling.CANARY_ALONE.error()
@@ -263,9 +263,9 @@ class _Rollout:
         yield Progress("switch", f"{node}: has switched to the release", node)
         checks = yield from self._check(node)
         self._out = ""
-        if self._owes_canary:
+        if self._needs_canary:
             yield from self._run_canary(node)
-            self._owes_canary = False
+            self._needs_canary = False
         yield from self._roll.give_back(node)
         self._is_proven |= bool(checks and well_served(self._leases.state(node)))
 

@@ -200,14 +200,14 @@ def _run_plain(domain: Domain, folder: Path, me: str, *, boots: bool) -> Steps[N
         (folder / AUTOSTART_FILE).unlink()
     memory = SavedMemory(domain, folder, me)
     (folder / OFF_FILE).unlink(missing_ok=True)
-    if (seal := memory.fitting_seal()) and not domain.power().has_process:
+    if (manifest := memory.fitting_manifest()) and not domain.power().has_process:
         try:
             yield from slow_call(memory.restore_paused, "the restore of its memory")
         except OSError as error:
             yield from warnings_of("back", [printable(f"the guest boots anew: {reason_and_file(error)}")])
-            seal, boots = None, True
+            manifest, boots = None, True
     memory.discard()
-    if seal and not seal.was_paused:
+    if manifest and not manifest.was_paused:
         domain.run("resume")
     elif boots and not domain.power().has_process:
         domain.run("start", timeout_s=None)

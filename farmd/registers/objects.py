@@ -126,8 +126,8 @@ def sign(
     key = f"AWS4{credentials.get('secret', '')}".encode()
     for part in scope.split("/"):
         key = hmac.digest(key, part.encode(), "sha256")
-    seal = hmac.digest(key, string_to_sign.encode(), "sha256").hex()
+    signature = hmac.digest(key, string_to_sign.encode(), "sha256").hex()
     signed["authorization"] = (
-        f"AWS4-HMAC-SHA256 Credential={credentials['id']}/{scope}, SignedHeaders={names}, Signature={seal}"
+        f"AWS4-HMAC-SHA256 Credential={credentials['id']}/{scope}, SignedHeaders={names}, Signature={signature}"
     )
     return signed

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs the drill program (`farmd.base.drill_program`) of a stack or a guest, and sees to it that it cleans up.
 
-What such a program starts belongs to an engine or to libvirt, and outlives the drill's unit. So the file `_OWED` in the
-mirror's folder names the program from before its `run` until its `clean` has succeeded.
+What such a program starts belongs to an engine or to libvirt, and outlives the drill's unit. So the file `_PENDING` in
+the mirror's folder names the program from before its `run` until its `clean` has succeeded.
 `python -m farmd.sandbox.on_node FOLDER` cleans up after a drill that was killed.
 """
 
@@ -38,12 +38,12 @@ from farmd.mirror.datapath.kernel_mounts import unmount_all
 from farmd.sandbox.cause import cause_in, paths_in, quoted
 from farmd.sandbox.job import DrillProgram, SandboxJob, TrialOutcome
 
-_OWED = "trial-program"
+_PENDING = "trial-program"
 _CLEAN_S = 120.0
 
 
 @dataclass(frozen=True, slots=True)
-class _OwedCleanUp:
+class _PendingCleanUp:
     program: DrillProgram
     drill: NodeDrill
 
@@ -66,7 +66,7 @@ async def run(job: SandboxJob, places: list[Path], log: Path) -> TrialOutcome:
     """
     assert job.program is not None
     drill = NodeDrill(job.program.module, job.request.within_s, dict(zip(job.clones, map(str, places), strict=True)))
-    replace_file(log.with_name(_OWED), json.dumps(to_json(_OwedCleanUp(job.program, drill))).encode())
+    replace_file(log.with_name(_PENDING), json.dumps(to_json(_PendingCleanUp(job.program, drill))).encode())
     drill.scratch.mkdir(0o700, parents=True, exist_ok=True)
     for (source, _, _), place in zip(job.clones.values(), places, strict=True):
         await asyncio.to_thread(_open_clone, job, Path(source), place)
@@ -83,19 +83,19 @@ async def run(job: SandboxJob, places: list[Path], log: Path) -> TrialOutcome:
 def clean_up(folder: Path) -> None:
     """Remove what a drill program has left of a drill of the mirror in `folder`, if anything. Raises OSError."""
     try:
-        owed = from_json(_OwedCleanUp, json.loads((folder / _OWED).read_text()))
+        pending = from_json(_PendingCleanUp, json.loads((folder / _PENDING).read_text()))
     except FileNotFoundError:
         return
-    owed.drill.scratch.mkdir(0o700, parents=True, exist_ok=True)
+    pending.drill.scratch.mkdir(0o700, parents=True, exist_ok=True)
     try:
-        end = programs.run(_argv(owed.program, "clean"), _CLEAN_S, stdin=json.dumps(to_json(owed.drill)).encode())
+        end = programs.run(_argv(pending.program, "clean"), _CLEAN_S, stdin=json.dumps(to_json(pending.drill)).encode())
     finally:
-        for place in filter(os.path.isdir, owed.drill.clones.values()):
+        for place in filter(os.path.isdir, pending.drill.clones.values()):
             unmount_all(Path(place))
     if cause := end.failure[-300:] or from_json(NodeVerdict, json.loads(end.output)).trouble:
         raise OSError(f"what it has started cannot be removed: {private(cause)}")
-    shutil.rmtree(owed.drill.scratch)
-    (folder / _OWED).unlink(missing_ok=True)  # The module may have been removed.
+    shutil.rmtree(pending.drill.scratch)
+    (folder / _PENDING).unlink(missing_ok=True)  # The module may have been removed.
 
 
 def _open_clone(job: SandboxJob, source: Path, place: Path) -> None:

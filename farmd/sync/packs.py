@@ -47,7 +47,7 @@ class Packs:
         self._rows = bytearray()
         self._written_bytes = 0
         self._flushed_bytes = 0
-        self._is_sealed = False
+        self._is_finished = False
 
     def load(self) -> None:
         """Open all pack files and index their blobs. The blobs of a damaged pack count as missing."""
@@ -147,18 +147,18 @@ class Packs:
         if self._new is not None:
             self._new.flush()
 
-    def seal(self) -> None:
+    def finish(self) -> None:
         """Write the new pack's index, and sync the pack to disk. Only `commit` or `discard` may follow."""
-        if self._new is not None and not self._is_sealed:
+        if self._new is not None and not self._is_finished:
             self._new.write(self._rows + _END.pack(len(self._rows) // _ROW.size, _MAGIC))
             self._new.flush()
             os.fsync(self._new.fileno())
-            self._is_sealed = True
+            self._is_finished = True
 
     def commit(self) -> None:
-        """Seal the new pack and give it its number, which makes its blobs permanent."""
+        """Finish the new pack and give it its number, which makes its blobs permanent."""
         if self._new is not None:
-            self.seal()
+            self.finish()
             (self._folder / "new").rename(self._path(self._number))
             self._number += 1
             self._close_new_pack()
@@ -181,7 +181,7 @@ class Packs:
         self._rows = bytearray()
         self._written_bytes = 0
         self._flushed_bytes = 0
-        self._is_sealed = False
+        self._is_finished = False
 
     def retain(self, needed: Collection[Digest]) -> None:
         """Free the room of all blobs except the `needed` ones.

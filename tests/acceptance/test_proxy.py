@@ -6,9 +6,9 @@ import pytest
 from farmd.lab import visits
 from farmd.lab.plan import CRAWLER_ADDRESS, CROWD_ADDRESSES, SITE_NAME, VIP
 from farmd.lab.pool import PoolFault
-from farmd.lab.site import CODE, SITE_CONFIG, SITE_LOG, release_files
 from tests.support.proxied_site import PACKAGES, put_proxy_before
 from tests.support.reference_site import failed, site_servers
+from tests.support.website import CODE, SITE_CONFIG, SITE_LOG, release_files
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(1200)]
 

@@ -156,7 +156,7 @@ def test_the_board_shows_drained_nodes_that_take_over_and_the_story_stays_open_w
     farm.lab.link_down("node1")
 
     cells = person.page.locator(".board tbody tr").first.get_by_role("cell")
-    expect(cells).to_have_class(["slab gone", "slab serves", "slab serves"])
+    expect(cells).to_have_class(["tile gone", "tile serves", "tile serves"])
     assert {node for node, buckets in farm.buckets("node2").items() if buckets} == {"node2", "node3"}
     person.go("/nodes/node1", "node2")
     expect(headings(person).nth(1)).to_have_text("Its clients are on node2, node3")

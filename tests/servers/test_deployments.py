@@ -15,7 +15,6 @@ import pytest
 
 from farmd.lab import visits
 from farmd.lab.plan import SITE_NAME, VIP
-from farmd.lab.site import CODE, SITE_CERTIFICATE, release_files
 from farmd.lab.visits import RequestKind
 from farmd.model.cluster.nodes import Power
 from farmd.model.rolling import ROLL_LEASE_S
@@ -28,6 +27,7 @@ from tests.support.applications import (
     written_orders,
 )
 from tests.support.reference_site import failed
+from tests.support.website import CODE, SITE_CERTIFICATE, release_files
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(1800)]
 

@@ -237,8 +237,8 @@ def test_saved_memory_is_never_restored_over_another_disk(lab):
     """The guest is saved for a move that cannot end, and somebody changes its disk."""
     boot = GUEST.wait_answer(lab)
     sh(lab, "node1", "farmctl module pause win; touch /run/farm-libvirt/win/move; systemctl stop farm-libvirt@win")
-    seal = json.loads(sh(lab, "node1", f"cat {GUEST.folder}/memory.json"))
-    assert list(seal["disks"]) == [f"{GUEST.folder}/win.qcow2"]
+    manifest = json.loads(sh(lab, "node1", f"cat {GUEST.folder}/memory.json"))
+    assert list(manifest["disks"]) == [f"{GUEST.folder}/win.qcow2"]
 
     sh(lab, "node1", f"qemu-io -c 'write 63M 4k' {GUEST.folder}/win.qcow2; farmctl module resume win")
 

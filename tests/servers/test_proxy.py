@@ -17,7 +17,6 @@ from farmd.config import edit
 from farmd.lab import pool, visits
 from farmd.lab.plan import PROXY_ADDRESSES, SITE_NAME, VIP
 from farmd.lab.pool import PoolFault
-from farmd.lab.site import CODE, HTTPS_PORT, SITE_CONFIG, SITE_LOG, UNIT, release_files
 from farmd.lab.visits import RequestKind, SiteRequest
 from farmd.model.cluster.nodes import Power
 from tests.servers.documents import recipe
@@ -35,6 +34,7 @@ from tests.support.proxied_site import (
     wait_proxied,
 )
 from tests.support.reference_site import failed, site_servers
+from tests.support.website import CODE, HTTPS_PORT, SITE_CONFIG, SITE_LOG, UNIT, release_files
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
 

@@ -5,10 +5,10 @@ import pytest
 
 from farmd.lab import visits
 from farmd.lab.plan import CROWD_ADDRESSES
-from farmd.lab.site import SITE_LOG
 from tests.released import recordings
 from tests.support.proxied_site import PACKAGES, put_proxy_before, wait_proxied
 from tests.support.reference_site import failed, site_servers
+from tests.support.website import SITE_LOG
 
 pytestmark = pytest.mark.lab
 

@@ -10,10 +10,10 @@ import pytest
 
 from farmd.lab import netns, visits
 from farmd.lab.plan import CRAWLER_ADDRESS, CROWD_ADDRESSES, VIP
-from farmd.lab.site import HTTPS_PORT
 from farmd.model.cluster.nodes import Power
 from tests.servers.documents import ROOT, blocks, recipe
 from tests.support.reference_site import MODULE_FILE, failed, share_changes, site_servers
+from tests.support.website import HTTPS_PORT
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
 

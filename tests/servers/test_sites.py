@@ -12,8 +12,8 @@ import pytest
 from farmd.findings.catalogue.access_logs import ACCESS_LOG_SILENT
 from farmd.lab import visits
 from farmd.lab.plan import SITE_NAME
-from farmd.lab.site import ADD_MODULE, CODE, SITE_LOG, UNIT, release_files
 from tests.support.reference_site import cloned_site
+from tests.support.website import ADD_MODULE, CODE, SITE_LOG, UNIT, release_files
 
 pytestmark = pytest.mark.lab
 

@@ -14,13 +14,13 @@ import pytest
 
 from farmd.base.errors import FarmError
 from farmd.lab.plan import GATEWAY
-from farmd.lab.site import CODE, SITE_CERTIFICATE, SITE_CONFIG, UNIT
 from tests.servers import database
 from tests.servers.database import committing_clients, sql
 from tests.servers.documents import recipe
 from tests.servers.uploading import wait_equal
 from tests.support.reference_site import failed, site_servers
 from tests.support.servers.restic import EXPORT, GUIDE, PACKAGES, REPOSITORY, let_nodes_reach_the_backup_host
+from tests.support.website import CODE, SITE_CERTIFICATE, SITE_CONFIG, UNIT
 
 pytestmark = pytest.mark.lab
 

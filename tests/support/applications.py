@@ -13,9 +13,9 @@ from dataclasses import replace
 
 from farmd.lab import visits
 from farmd.lab.plan import CROWD_ADDRESSES, SITE_NAME, VIP
-from farmd.lab.site import SITE_CONFIG, ReferenceSite
 from farmd.lab.visits import RequestKind, SiteRequest
 from tests.support.reference_site import site_servers
+from tests.support.website import SITE_CONFIG, ReferenceSite
 
 PACKAGES = ("nodejs", "gunicorn", "php-fpm")
 MODULE_TOML = "/etc/farmd/modules/nginx/module.toml"

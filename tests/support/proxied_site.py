@@ -2,8 +2,8 @@
 """Puts HAProxy on every node before the reference site, by the guide's steps."""
 
 from farmd.lab.plan import SITE_NAME, VIP
-from farmd.lab.site import ADD_MODULE, HTTPS_PORT, SITE_CERTIFICATE, SITE_CONFIG, ReferenceSite
 from tests.servers.documents import recipe
+from tests.support.website import ADD_MODULE, HTTPS_PORT, SITE_CERTIFICATE, SITE_CONFIG, ReferenceSite
 
 GUIDE = "how-to/proxy.md"
 PACKAGES = ("haproxy",)

@@ -10,13 +10,13 @@ from farmd.config import edit
 from farmd.lab.crowd import PageView
 from farmd.lab.plan import DEFAULT_DEBIAN, LabPlan
 from farmd.lab.pool import PoolFault
-from farmd.lab.site import MODULE, ReferenceSite
 from farmd.lab.visits import RequestKind
 from tests.lab.conftest import lab_name
 from tests.servers import database
 from tests.servers.bytecode import install_on_all
 from tests.servers.cloning import Servers
 from tests.servers.conftest import newest_package
+from tests.support.website import MODULE, ReferenceSite
 
 MODULE_FILE = f"/etc/farmd/modules/{MODULE}/module.toml"
 WITHIN_S = 5

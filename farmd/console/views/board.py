@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The board of the overview page: a row for each service, a column for each node, and in each cell a `Slab`. Pure.
+"""The board of the overview page: a row for each service, a column for each node, and in each cell a `Tile`. Pure.
 
-A slab is filled (the server `serves`), outlined (it is `ready`), dashed (`busy`), outlined in the colour of warnings
+A tile is filled (the server `serves`), outlined (it is `ready`), dashed (`busy`), outlined in the colour of warnings
 (it `waits`) or of errors (it `fails`), hatched (`gone`), or empty: the service is not on that server.
 """
 
@@ -35,7 +35,7 @@ class Statement:
 
 
 @dataclass(frozen=True, slots=True)
-class Slab:
+class Tile:
     """A cell of the board, which shows what one node does for one service: a state, a word and a remark."""
 
     state: str
@@ -107,66 +107,66 @@ def _ports(rules: Sequence[RuleData]) -> str:
     return say("overview.ports", ports=", ".join(dict.fromkeys(ports)))
 
 
-def slabs(seen: Seen, service: Service) -> dict[str, Slab]:
+def tiles(seen: Seen, service: Service) -> dict[str, Tile]:
     """Return the overview board's cells for `service`: what each node does for it, by node name.
 
     Witnesses have no cell. While the service is down, a cell that would say "serves" says "fails".
     """
-    cells = {member["name"]: _slab(seen, service, member) for member in seen.nodes}
+    cells = {member["name"]: _tile(seen, service, member) for member in seen.nodes}
     for row in seen.rows[service.name].nodes if service.name in seen.rows else ():
         if row.node in cells:
             cells[row.node] = _with_cause(cells[row.node], row)
     if service.name in seen.health.named(ServiceState.DOWN):
-        cells |= {name: Slab("fails", say("state.fails")) for name, cell in cells.items() if cell.state == "serves"}
+        cells |= {name: Tile("fails", say("state.fails")) for name, cell in cells.items() if cell.state == "serves"}
     return cells
 
 
-def _with_cause(slab: Slab, row: NodeRow) -> Slab:
-    """Return the cell `slab` marked with the diagnosis of its node's `row`: updating, slow, behind or faulty.
+def _with_cause(tile: Tile, row: NodeRow) -> Tile:
+    """Return the cell `tile` marked with the diagnosis of its node's `row`: updating, slow, behind or faulty.
 
     A cell that shows the reason already is returned unchanged.
     """
     share = say("state.assigned", share=percent_text(row.assigned_share, " "))
     if row.state is NodeStanding.UPDATING:
-        return Slab("busy", say("state.no_clients"), say("state.planned"))
+        return Tile("busy", say("state.no_clients"), say("state.planned"))
     if row.state is NodeStanding.SLOW:
-        return Slab("waits", say("state.slow"), share)
-    if row.state is NodeStanding.BEHIND and slab.state != "busy":
-        return Slab("waits", say("state.behind"), slab.note if slab.state == "waits" else "")
-    if row.state is NodeStanding.FAULTY and slab.is_by_view:
-        return Slab("fails", say("state.faulty") if slab.state == "serves" else slab.word, row.code.replace("-", " "))
-    return slab
+        return Tile("waits", say("state.slow"), share)
+    if row.state is NodeStanding.BEHIND and tile.state != "busy":
+        return Tile("waits", say("state.behind"), tile.note if tile.state == "waits" else "")
+    if row.state is NodeStanding.FAULTY and tile.is_by_view:
+        return Tile("fails", say("state.faulty") if tile.state == "serves" else tile.word, row.code.replace("-", " "))
+    return tile
 
 
-def _slab(seen: Seen, service: Service, member: MemberData) -> Slab:
+def _tile(seen: Seen, service: Service, member: MemberData) -> Tile:
     """Return the cell that shows what the node `member` does for `service`."""
     replicas = None if service.kind is ServiceKind.RULES else replica_pair(seen, service.name)
     if replicas is not None and member["name"] not in (*replicas.servers, *replicas.reports):
-        return Slab("")
+        return Tile("")
     if member["state"] in SILENT:
         if service.kind is ServiceKind.MODULE and _is_light(seen, service.name):
-            return Slab("")
+            return Tile("")
         since = say("state.since", at=moment(member["since"], seen.at)) if member["since"] else ""
-        return Slab("gone", say("state.unheard" if seen.is_cut_off else "state.silent"), since)
+        return Tile("gone", say("state.unheard" if seen.is_cut_off else "state.silent"), since)
     if service.kind is ServiceKind.MIRROR and replicas is not None:
         mirror = dict(mirrors(seen, service.name)).get(member["name"])
-        return Slab("") if mirror is None else _mirror_slab(mirror, replicas)
+        return Tile("") if mirror is None else _mirror_tile(mirror, replicas)
     if service.kind is ServiceKind.MODULE:
         module = seen.module(service.name, member["name"])
         if module is None:
             # If it did not answer, its share is known from the view.
-            return Slab("") if seen.of(member["name"]) is not None else _share_slab(member, service.name)
+            return Tile("") if seen.of(member["name"]) is not None else _share_tile(member, service.name)
         if module["wanted"] and not seen.has_lease(member["name"]):
-            return Slab("waits", say("state.no_clients"), say("state.no_majority"))
+            return Tile("waits", say("state.no_clients"), say("state.no_majority"))
         if replicas is not None and replicas.is_new:
-            return Slab("waits", say("state.waits"), say("data.no_data_yet"))
-        if (module_cell := _module_slab(module, replicas)) is not None:
+            return Tile("waits", say("state.waits"), say("data.no_data_yet"))
+        if (module_cell := _module_tile(module, replicas)) is not None:
             return module_cell
         if group_share(member, service.name) is None:  # It has no address for clients.
-            return Slab("serves", say("state.runs"))
+            return Tile("serves", say("state.runs"))
     if not seen.has_lease(member["name"]):
-        return Slab("waits", say("state.no_clients"), say("state.no_majority"))
-    return _share_slab(member, service.name)
+        return Tile("waits", say("state.no_clients"), say("state.no_majority"))
+    return _share_tile(member, service.name)
 
 
 def _is_light(seen: Seen, module: str) -> bool:
@@ -178,7 +178,7 @@ def _is_light(seen: Seen, module: str) -> bool:
     return any(data["name"] == module and data["mode"] == "light" for data in modules)
 
 
-def _share_slab(member: MemberData, group: str) -> Slab:
+def _share_tile(member: MemberData, group: str) -> Tile:
     """Return the board's cell with the share of `group`'s clients that the node `member` serves.
 
     Without a share it says that the node is draining, is drained or has no clients. It is empty if the node is not in
@@ -189,17 +189,17 @@ def _share_slab(member: MemberData, group: str) -> Slab:
     if part is not None and part["buckets"]:
         is_drained = member["state"] in (MemberState.DRAINING, MemberState.DRAINED)
         note = say("state.last_resort" if is_drained else "state.clients")
-        return Slab("serves", f"{part['share']:.0%}".replace("%", " %"), note, is_by_view=not is_drained)
+        return Tile("serves", f"{part['share']:.0%}".replace("%", " %"), note, is_by_view=not is_drained)
     if member["state"] == MemberState.DRAINING:
-        return Slab("busy", say("state.drains"), left)
+        return Tile("busy", say("state.drains"), left)
     if member["state"] == MemberState.DRAINED:
-        return Slab("waits", say("state.drained"))
+        return Tile("waits", say("state.drained"))
     if part is None:
-        return Slab("")
-    return Slab("waits", say("state.no_clients"), part.get("hindrance", "").replace("-", " "), is_by_view=True)
+        return Tile("")
+    return Tile("waits", say("state.no_clients"), part.get("hindrance", "").replace("-", " "), is_by_view=True)
 
 
-def _module_slab(module: ModuleData, replicas: ReplicaPair | None) -> Slab | None:
+def _module_tile(module: ModuleData, replicas: ReplicaPair | None) -> Tile | None:
     """Return the board's cell for the state that one node reports for `module`, such as stopped or primary.
 
     `replicas` is the module's mirror, or None if it has none. Return None if the module is healthy and shares its
@@ -207,38 +207,38 @@ def _module_slab(module: ModuleData, replicas: ReplicaPair | None) -> Slab | Non
     """
     state, readiness = module["state"], module["readiness"]
     if state == "STOP":
-        return Slab("", say("state.stopped"), module["trouble"])
+        return Tile("", say("state.stopped"), module["trouble"])
     if state == "WAIT" and readiness == "NotReady":
-        return Slab("waits", say("state.waits"), module["waits_for"])
+        return Tile("waits", say("state.waits"), module["waits_for"])
     if readiness == "Transient":
-        return Slab("busy", say("state.catching" if state == "SECOND" else "state.starting"))
+        return Tile("busy", say("state.catching" if state == "SECOND" else "state.starting"))
     if readiness == "NotReady":
         bad = next((check["text"] for check in module["checks"] if check["state"] != "up"), "")
-        return Slab("waits", say("state.no_clients"), bad)
+        return Tile("waits", say("state.no_clients"), bad)
     if state == "SECOND":  # The standby of a light module has no replica.
-        return Slab("ready", say("state.ready"), "" if replicas is None else replicas.second_has)
+        return Tile("ready", say("state.ready"), "" if replicas is None else replicas.second_has)
     if state == "PRIM":
-        return Slab("serves", say("state.serves"), say("state.primary"))
+        return Tile("serves", say("state.serves"), say("state.primary"))
     if state == "ALONE" and module["mode"] == "mirror":
-        return Slab("serves", say("state.alone"), say("state.only_replica"))
-    return Slab("serves", say("state.runs")) if state == "ALONE" else None
+        return Tile("serves", say("state.alone"), say("state.only_replica"))
+    return Tile("serves", say("state.runs")) if state == "ALONE" else None
 
 
-def _mirror_slab(mirror: MirrorData, replicas: ReplicaPair) -> Slab:
+def _mirror_tile(mirror: MirrorData, replicas: ReplicaPair) -> Tile:
     """Return the cell for one node's role in `mirror`, a mirror without a module."""
     role, in_sync = mirror["role"], mirror["in_sync"]
     if role == "primary":
         if not mirror["serving"]:
-            return Slab("waits", say("state.waits"), mirror["why"])
+            return Tile("waits", say("state.waits"), mirror["why"])
         if in_sync:
-            return Slab("serves", say("state.serves"), say("state.primary"))
-        return Slab("serves", say("state.alone"), say("state.only_replica"))
+            return Tile("serves", say("state.serves"), say("state.primary"))
+        return Tile("serves", say("state.alone"), say("state.only_replica"))
     if role == "stopped":
         why = mirror["why"] if mirror["wanted"] else ""
-        return Slab("", say("state.stopped"), why)
+        return Tile("", say("state.stopped"), why)
     if in_sync:
-        return Slab("ready", say("state.ready"), replicas.second_has)
-    return Slab("waits", say("state.waits"), mirror["why"])
+        return Tile("ready", say("state.ready"), replicas.second_has)
+    return Tile("waits", say("state.waits"), mirror["why"])
 
 
 def state_of(member: MemberData, now: str) -> str:

@@ -7,7 +7,7 @@ from typing import Any
 
 from farmd.console.seen import Seen, has_clients
 from farmd.console.texts import abbreviated_list, count, moment, say
-from farmd.console.views.board import Statement, services, slabs, state_of
+from farmd.console.views.board import Statement, services, state_of, tiles
 from farmd.console.views.overview import (
     after_a_loss,
     at_risk,
@@ -149,14 +149,14 @@ def _next_step(seen: Seen, member: MemberData) -> Statement:
 def service_roles(seen: Seen, member: MemberData) -> list[dict[str, Any]]:
     """List the services that the node `member` takes part in, for its page.
 
-    Each dict has the `service`, the node's cell on the board (`slab`), and a text on what the node's failure would do
+    Each dict has the `service`, the node's cell on the board (`tile`), and a text on what the node's failure would do
     to the service (`fails`).
     """
     name = member["name"]
     return [
-        {"service": service, "slab": slab, "fails": failure_outcome_text(seen.health.of(service.name), name)}
+        {"service": service, "tile": tile, "fails": failure_outcome_text(seen.health.of(service.name), name)}
         for service in services(seen)
-        if (slab := slabs(seen, service).get(name)) and slab.word
+        if (tile := tiles(seen, service).get(name)) and tile.word
     ]
 
 

@@ -11,7 +11,7 @@ from farmd.base.phrases import with_node_name
 from farmd.console.orders import order_href
 from farmd.console.seen import LOST, Seen
 from farmd.console.texts import abbreviated_list, count, ended, say
-from farmd.console.views.board import ServiceKind, Statement, services, slabs, state_of
+from farmd.console.views.board import ServiceKind, Statement, services, state_of, tiles
 from farmd.console.views.replicas import ReplicaPair, replica_pairs
 from farmd.diagnosis import Impact, NodeStanding, ServiceState, ServiceVerdict
 from farmd.model.answers import MemberData, ProblemData
@@ -363,7 +363,7 @@ def board(seen: Seen) -> dict[str, object]:
         }
         for member in seen.nodes
     ]
-    rows = [{"service": service, "slabs": list(slabs(seen, service).values())} for service in services(seen)]
+    rows = [{"service": service, "tiles": list(tiles(seen, service).values())} for service in services(seen)]
     return {"columns": columns, "rows": rows}
 
 

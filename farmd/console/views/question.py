@@ -13,7 +13,7 @@ from urllib.parse import quote
 
 from farmd.console.seen import Seen, group_share
 from farmd.console.texts import TEXTS, say
-from farmd.console.views.board import Slab, services, slabs
+from farmd.console.views.board import Tile, services, tiles
 from farmd.console.views.overview import node_href
 from farmd.console.views.replicas import replica_pair, replica_pairs
 from farmd.diagnosis.outcomes import takes_over
@@ -50,7 +50,7 @@ class Preview:
     node: str
     change: MemberChange
     weight: int = 0
-    own: Slab | None = None
+    own: Tile | None = None
 
     @property
     def path(self) -> str:
@@ -66,8 +66,8 @@ class OrderQuestion:
     detail: str
     label: str
     remarks: tuple[str, ...] = ()
-    now: tuple[Slab, ...] = ()
-    then: tuple[Slab, ...] = ()
+    now: tuple[Tile, ...] = ()
+    then: tuple[Tile, ...] = ()
     preview: Preview | None = None
     """If given, `now` and `then` come from farmd's prediction: see `with_prediction`."""
 
@@ -143,13 +143,13 @@ def back_of(seen: Seen, order: ChangeOrder) -> str:
 def _preview(order: ChangeOrder, node: str) -> Preview | None:
     match order.change, order.fields:
         case "drain", _:
-            return Preview(node, MemberChange.DRAIN, own=Slab("busy", say("state.drains")))
+            return Preview(node, MemberChange.DRAIN, own=Tile("busy", say("state.drains")))
         case "undrain", fields if not fields.get("alone"):
             return Preview(node, MemberChange.UNDRAIN)
         case "weight", {"weight": int(weight)}:
             return Preview(node, MemberChange.WEIGHT, weight)
         case "remove-node", _:
-            return Preview(node, MemberChange.FAILURE, own=Slab("", say("command.out")))
+            return Preview(node, MemberChange.FAILURE, own=Tile("", say("command.out")))
     return None
 
 
@@ -171,13 +171,13 @@ def _drain_remarks(seen: Seen, node: str) -> Iterator[str]:
             yield say("command.drain_alone", module=replicas.name, node=node)
 
 
-def _switchover_picture(seen: Seen, name: str, node: str) -> tuple[tuple[Slab, ...], tuple[Slab, ...]]:
+def _switchover_picture(seen: Seen, name: str, node: str) -> tuple[tuple[Tile, ...], tuple[Tile, ...]]:
     """Return the nodes' cells for the service `name` before and after `node` swaps roles with the standby.
 
     Both are empty if no standby is ready.
     """
-    now = next((slabs(seen, service) for service in services(seen) if service.name == name), {})
-    ready = next((other for other, slab in now.items() if slab.state == "ready"), None)
+    now = next((tiles(seen, service) for service in services(seen) if service.name == name), {})
+    ready = next((other for other, tile in now.items() if tile.state == "ready"), None)
     if ready is None or ready == node or node not in now:
         return (), ()
     then = now | {node: now[ready], ready: now[node]}
@@ -192,13 +192,13 @@ def with_prediction(seen: Seen, asked: OrderQuestion, preview: Preview, predicte
     group = next((group for group in seen.status["groups"] if seen.rules(group)), "")
     now = {member["name"]: part["effective_weight"] for member in seen.living if (part := group_share(member, group))}
     after = zip(seen.nodes, _shares(seen, predicted["weights"].get(group, {})), strict=True)
-    then = tuple(preview.own if preview.own and member["name"] == preview.node else slab for member, slab in after)
+    then = tuple(preview.own if preview.own and member["name"] == preview.node else tile for member, tile in after)
     return replace(asked, now=_shares(seen, now), then=then)
 
 
-def _shares(seen: Seen, weights: Mapping[str, int]) -> tuple[Slab, ...]:
+def _shares(seen: Seen, weights: Mapping[str, int]) -> tuple[Tile, ...]:
     node_weights, whole = (weights.get(member["name"]) for member in seen.nodes), sum(weights.values())
     return tuple(
-        Slab("serves", f"{100 * weight / whole:.0f} %") if weight else Slab("", say("state.no_clients"))
+        Tile("serves", f"{100 * weight / whole:.0f} %") if weight else Tile("", say("state.no_clients"))
         for weight in node_weights
     )

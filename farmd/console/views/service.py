@@ -11,7 +11,7 @@ from farmd.console.orders import order_href
 from farmd.console.seen import Seen, group_share
 from farmd.console.texts import abbreviated_list, ended, moment, say
 from farmd.console.views import story
-from farmd.console.views.board import Service, ServiceKind, Slab, Statement, slabs
+from farmd.console.views.board import Service, ServiceKind, Statement, Tile, tiles
 from farmd.console.views.charts import Curve, curve
 from farmd.console.views.overview import (
     after_a_loss,
@@ -49,13 +49,13 @@ def answers(seen: Seen, service: Service) -> list[Statement]:
     if seen.is_cut_off:
         loss = after_a_loss(seen)
         return [cut_off(seen), _data_statement(seen, service), *([] if loss is None else [loss])]
-    cells = slabs(seen, service)
+    cells = tiles(seen, service)
     whole = whole_services(seen.health.services, seen.health.jobs_modules)
     health = next((verdict for verdict in whole if verdict.name == service.name), seen.health.of(service.name))
     return [_serving_statement(seen, health, cells), _data_statement(seen, service), _next_step(seen, service, health)]
 
 
-def _serving_statement(seen: Seen, health: ServiceVerdict, cells: dict[str, Slab]) -> Statement:
+def _serving_statement(seen: Seen, health: ServiceVerdict, cells: dict[str, Tile]) -> Statement:
     """Return the headline statement on which nodes serve a service, or why none does.
 
     `health` is the service's verdict, and `cells` its cells on the overview's board, by node name.
@@ -117,7 +117,7 @@ def _next_step(seen: Seen, service: Service, health: ServiceVerdict) -> Statemen
             is_about_rule(problem, rule) for rule in seen.rules(service.name)
         ):
             return repair_statement(seen, node, problem, service.href)
-    lost = [name for name, cell in slabs(seen, service).items() if cell.state == "gone"]
+    lost = [name for name, cell in tiles(seen, service).items() if cell.state == "gone"]
     is_tight = service.kind is not ServiceKind.MIRROR and len(seen.living) > 1 and not seen.may_lose_one
     if lost := lost or [member["name"] for member in seen.status["members"] if is_tight and member["state"] in SILENT]:
         detail = no_spare_vote(seen) if is_tight else say("nodepage.switch_on_detail")
@@ -164,7 +164,7 @@ def replica_diagram(seen: Seen, service: Service, replicas: ReplicaPair) -> dict
     `sides` has the two nodes with their cells, the primary first. `link` has the state and labels of the connection
     between them, and `share` the percentage done of a running resync, or 0.
     """
-    cells = slabs(seen, service)
+    cells = tiles(seen, service)
     names = sorted({*replicas.reports, *replicas.away}, key=lambda name: (name != replicas.primary, name))
     resync, other = replicas.resync, next((name for name in names if name != replicas.primary), "")
     if replicas.in_sync:
@@ -177,7 +177,7 @@ def replica_diagram(seen: Seen, service: Service, replicas: ReplicaPair) -> dict
         key = "data.no_data_yet" if replicas.is_new else "data.not_equal" if is_met else "data.no_contact"
         link = {"state": "cut", "top": say(key), "bottom": ""}
     share = round(100 * resync["share"]) if resync else 0
-    return {"sides": [{"name": name, "slab": cells[name]} for name in names], "link": link, "share": share}
+    return {"sides": [{"name": name, "tile": cells[name]} for name in names], "link": link, "share": share}
 
 
 def data_facts(seen: Seen, service: Service, replicas: ReplicaPair) -> list[tuple[str, str]]:
@@ -214,7 +214,7 @@ def node_rows(seen: Seen, service: Service, role: AccessRole) -> list[dict[str, 
     return [
         {
             "name": member["name"],
-            "slab": slab,
+            "tile": tile,
             "share": part["share"] if (part := group_share(member, service.name)) else None,
             "connections": None if member["state"] in SILENT else member["connections"],
             "checks": _checks_summary(seen, service, member["name"]),
@@ -222,8 +222,8 @@ def node_rows(seen: Seen, service: Service, role: AccessRole) -> list[dict[str, 
             "commands": list(_commands(seen, service, member["name"], role)) if role.may(least) else [],
             "more": list(_toggle_commands(seen, service, member["name"])) if role.may(least) else [],
         }
-        for member, slab in zip(seen.nodes, slabs(seen, service).values(), strict=True)
-        if slab.word
+        for member, tile in zip(seen.nodes, tiles(seen, service).values(), strict=True)
+        if tile.word
     ]
 
 
@@ -374,16 +374,16 @@ def decisions(seen: Seen, service: Service) -> list[dict[str, str]]:
 def who_answers(seen: Seen, explained: Explanation) -> dict[str, Any]:
     """Return the page's data on which node serves a client, from the API's answer `explained`.
 
-    `owner` is that node's name, and `slabs` has a cell for each node that says whether it answers or drops. `proof`
+    `owner` is that node's name, and `tiles` has a cell for each node that says whether it answers or drops. `proof`
     says in words whether the kernel's filter agrees, or why it could not be tested.
     """
     owner = explained["owner"]
     cells = [
-        Slab("serves", say("module.who_answers")) if member["name"] == owner else Slab("", say("module.who_drops"))
+        Tile("serves", say("module.who_answers")) if member["name"] == owner else Tile("", say("module.who_drops"))
         for member in seen.nodes
     ]
     proof = explained["proof"]
     if proof is None:
-        return {"owner": owner, "slabs": cells, "proof": explained["why"]}
+        return {"owner": owner, "tiles": cells, "proof": explained["why"]}
     key = "module.who_proof" if proof["agrees"] else "module.who_differs"
-    return {"owner": owner, "slabs": cells, "proof": say(key, node=proof["node"])}
+    return {"owner": owner, "tiles": cells, "proof": say(key, node=proof["node"])}

@@ -2,7 +2,7 @@
 """Notices that the network drops the frames which the nodes of a directed farm send on to each other.
 
 Frames for a node with eight interfaces have a marked source MAC (`ebpf/forward.h`), which a switch or hypervisor may
-take for a forgery. Every second each node sends such a peer two sealed probes: a plain one from its own address, and a
+take for a forgery. Every second each node sends such a peer two signed probes: a plain one from its own address, and a
 marked one. A dead peer, a cut cable or a full queue loses both kinds. So only a plain probe that comes alone counts
 against the network.
 
@@ -27,7 +27,7 @@ from farmd.findings.catalogue.network import FORWARDED_FRAMES_DROPPED
 from farmd.findings.finding import Finding
 from farmd.host.frames.neighbour import ETH_P_FARM
 from farmd.host.frames.packet_filter import accept_if, bytes_at, open_capture
-from farmd.host.frames.reach import FRAME_BYTES, Seals
+from farmd.host.frames.reach import FRAME_BYTES, FrameSigner
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.network.interfaces import InterfaceFacts
 
@@ -71,7 +71,7 @@ class ForwardingProbes:
     def __init__(self, config: FarmConfig, key: bytes) -> None:
         self._config = config
         self._marker = forwarding_mac_prefix(config.farm)
-        self._seals = Seals(key)
+        self._signer = FrameSigner(key)
         self._wires: list[tuple[InterfaceFacts, socket.socket, LoneProbes]] = []
         self._due_s = 0.0
         self._dropped: dict[str, list[str]] = {}
@@ -128,7 +128,7 @@ class ForwardingProbes:
         # In random order: a queue that has room for only one probe must not always drop the marked one.
         for source in random.sample(sources, len(sources)):
             with suppress(OSError):  # The interface is down or full: the next round comes.
-                wire.send(self._seals.frame(to, source))
+                wire.send(self._signer.frame(to, source))
 
     def _read(self, wire: socket.socket) -> set[bytes]:
-        return {heard[1] for frame in queued(wire, _AT_ONCE, FRAME_BYTES) if (heard := self._seals.open(frame))}
+        return {heard[1] for frame in queued(wire, _AT_ONCE, FRAME_BYTES) if (heard := self._signer.open(frame))}

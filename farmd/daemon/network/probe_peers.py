@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """How nodes ask each other for probes, and tell each other the results.
 
-They talk in sealed Ethernet frames, because the firewall under test may close every port.
+They talk in signed Ethernet frames, because the firewall under test may close every port.
 
 An announcement without news begins with a space. It goes to a socket of its own, and wakes nobody: in a large cluster
 that would cost more than all else. It is read before the next announcement here, and before any other frame.
 
-An *echo* is a frame that the peer sends back in the same size. Zeros after its body make that size, and are not sealed.
+An *echo* is a frame that the peer sends back in the same size. Zeros after its body make that size, and are not signed.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ _MOST_FAILED = 8
 _MOST_ADDRESSES = {4: 4, 6: 4}
 _MOST_NEAR = {4: 24, 6: 5}
 """Sources, and hosts, in one frame, by IP version."""
-_TAG, _SEAL, _BODY = slice(14, 18), slice(18, 34), slice(34, None)
+_TAG, _SIGNATURE, _BODY = slice(14, 18), slice(18, 34), slice(34, None)
 _NEWS, _NO_NEWS = b"{", b" "
 """How a frame's body begins."""
 _EVERYBODY = b"\xff" * 6
@@ -219,12 +219,12 @@ class ProbePeers:
             del self._echoes[large], self._echoes[small]
 
     def _read(self, link: InterfaceFacts) -> None:
-        """Read the queued frames on `link`, and handle those with a valid seal in the order in which they were sent."""
+        """Read the queued frames on `link`, and handle those with a valid signature, in their sender's order."""
         frames = []
         for wire in (self._quiet_wires[link], self._wires[link]):
             for frame in queued(wire, _AT_ONCE, _FRAME_BYTES):
                 body = frame[_BODY].rstrip(b"\0")
-                if hmac.compare_digest(frame[_SEAL], self._seal(frame[:12], body)):
+                if hmac.compare_digest(frame[_SIGNATURE], self._signature(frame[:12], body)):
                     frames.append((frame[:6], frame[6:12], json.loads(body)))
         for to, mac, message in sorted(frames, key=lambda entry: entry[2]["n"]):
             self._handle_message(link, to, mac, message)
@@ -301,20 +301,20 @@ class ProbePeers:
     def _send(
         self, link: InterfaceFacts, to: bytes, message: Mapping[str, object], *, is_news: bool = True, size: int = 0
     ) -> bool:
-        """Send `message` as a numbered and sealed frame to the MAC `to`, and return whether the kernel took it.
+        """Send `message` as a numbered and signed frame to the MAC `to`, and return whether the kernel took it.
 
         Unless it `is_news`, it wakes no receiver. Its payload is padded to `size` bytes.
         """
         self._sent += 1
         head = {"node": self._config.me.id, "run": self._run, "n": self._sent}
         body = (b"" if is_news else _NO_NEWS) + json.dumps({**head, **message}, separators=(",", ":")).encode()
-        frame = to + link.mac + ETH_P_FARM.to_bytes(2) + self._tag + self._seal(to + link.mac, body) + body
+        frame = to + link.mac + ETH_P_FARM.to_bytes(2) + self._tag + self._signature(to + link.mac, body) + body
         with suppress(OSError, KeyError):  # The interface is down, full or gone.
             self._wires[link].send(frame.ljust(_TAG.start + size, b"\0"))
             return True
         return False
 
-    def _seal(self, macs: bytes, body: bytes) -> bytes:
+    def _signature(self, macs: bytes, body: bytes) -> bytes:
         """Return the keyed hash that authenticates a frame with the addresses `macs` and `body`."""
         return hashlib.blake2b(macs + body, digest_size=16, key=self._key).digest()
 

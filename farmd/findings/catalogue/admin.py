@@ -101,7 +101,7 @@ NO_OPENID_PROVIDER = refusal(
 NO_SUCH_OPERATION = refusal(
     "no-such-operation",
     "{name}",
-    "there is no such errand",
+    "there is no such job",
     "Ask for {removal}, {restart} or {checkup}",
     raises=NotFound,
 )

@@ -4,7 +4,7 @@
 A switch that has seen one frame *from* the virtual MAC sends all frames *for* it to that port only, so clients reach no
 node. Therefore the farm has a spare address. Every second, each node sends a small frame to both addresses, from its
 own. A node that hears a peer only at the spare address knows that the usual one is lost. All nodes accept frames for
-both addresses, so they need not agree. The frames are sealed with the farm's hash key and numbered, so an
+both addresses, so they need not agree. The frames are signed with the farm's hash key and numbered, so an
 unauthenticated client cannot forge them, and can replay one only until a farmd that has just started hears a newer one.
 
 The switch's port may be a node's own. That node still hears everybody at the usual address. So a node that has lost
@@ -31,11 +31,11 @@ from farmd.config.farm.values import FarmConfig
 from farmd.host.frames.neighbour import ETH_P_FARM
 from farmd.host.frames.packet_filter import Instruction, accept_if, attach, bytes_at, open_capture
 
-_RUN, _NUMBER, _SEAL = slice(14, 22), slice(22, 30), slice(30, 46)
-"""Which run of farmd sent the frame, its number in that run, and the seal on all that."""
+_RUN, _NUMBER, _SIGNATURE = slice(14, 22), slice(22, 30), slice(30, 46)
+"""Which run of farmd sent the frame, its number in that run, and the signature on all that."""
 FRAME_BYTES = 60
-_LOSS_BYTES = FRAME_BYTES - _SEAL.stop
-"""The rest is a second seal if the sender has lost the usual address, else zeros."""
+_LOSS_BYTES = FRAME_BYTES - _SIGNATURE.stop
+"""The rest is a second signature if the sender has lost the usual address, else zeros."""
 _AT_ONCE = 4096
 """Frames read in one round at most: some 20 ms of work."""
 _QUEUE_BYTES = 1 << 22
@@ -147,7 +147,7 @@ class Reach:
         `key` is a secret of the nodes, and `best` the address that was used last.
         """
         self._choice = Choice(usual, spare, best)
-        self._seals = Seals(key)
+        self._signer = FrameSigner(key)
         self._wires: list[tuple[socket.socket, bytes]] = []
         self._watched_s = 0.0
         """The clock of `_silence`. It runs only while peers are known to send."""
@@ -190,8 +190,8 @@ class Reach:
         for wire, mac in self._wires:
             for to in self._addresses:
                 with suppress(OSError):  # The interface is down or full: the next round comes.
-                    wire.send(self._seals.frame(to, mac, has_lost=self._choice.has_lost))
-        return self._choice.end_round(heard, peer_has_lost=any(sender in self._seals.losers for _, sender in heard))
+                    wire.send(self._signer.frame(to, mac, has_lost=self._choice.has_lost))
+        return self._choice.end_round(heard, peer_has_lost=any(sender in self._signer.losers for _, sender in heard))
 
     @property
     def _addresses(self) -> tuple[bytes, ...]:
@@ -217,7 +217,7 @@ class Reach:
 
         A flood of invalid frames starts a period in which only known nodes are admitted.
         """
-        opened = [self._seals.open(frame) for frame in queued(wire, _AT_ONCE, FRAME_BYTES)]
+        opened = [self._signer.open(frame) for frame in queued(wire, _AT_ONCE, FRAME_BYTES)]
         if opened.count(None) >= _FLOOD:
             self._siege = _SIEGE_ROUNDS
         return set(filter(None, opened))
@@ -226,13 +226,13 @@ class Reach:
         """Return the sockets' BPF filter: frames for the test's addresses, and during a flood only from known nodes."""
         program: list[Instruction] = []
         for to in self._addresses:
-            ways = [to + sender for sender in self._seals.senders if self._siege] or [to]
+            ways = [to + sender for sender in self._signer.senders if self._siege] or [to]
             for way in ways:
                 program += accept_if(bytes_at(0, way))
         return program
 
 
-class Seals:
+class FrameSigner:
     """Builds the authenticated test frames, and tells those of the cluster's nodes from all others."""
 
     def __init__(self, key: bytes) -> None:
@@ -257,7 +257,7 @@ class Seals:
         """
         self._sent += 1
         body = to + sender + ETH_P_FARM.to_bytes(2) + self._run + self._sent.to_bytes(8)
-        return body + self._seal(body) + (self._loss(body) if has_lost else bytes(_LOSS_BYTES))
+        return body + self._signature(body) + (self._loss(body) if has_lost else bytes(_LOSS_BYTES))
 
     def open(self, frame: bytes) -> MacPair | None:
         """Verify a test `frame`, and return its destination and source MAC; None if it is forged or replayed.
@@ -266,16 +266,16 @@ class Seals:
         """
         heard, number = (frame[:6], frame[6:12]), frame[_NUMBER]
         before = self._newest.get((heard, frame[_RUN]), b"")
-        if frame[_SEAL] != self._seal(frame[: _NUMBER.stop]) or number <= before:
+        if frame[_SIGNATURE] != self._signature(frame[: _NUMBER.stop]) or number <= before:
             return None
         self._newest[heard, frame[_RUN]] = number
-        has_lost = frame[_SEAL.stop : FRAME_BYTES] == self._loss(frame[: _NUMBER.stop])
+        has_lost = frame[_SIGNATURE.stop : FRAME_BYTES] == self._loss(frame[: _NUMBER.stop])
         (self.losers.add if has_lost else self.losers.discard)(heard[1])
         return heard
 
     def _loss(self, body: bytes) -> bytes:
         """Return the second authentication tag for `body`, which says that the sender has lost the usual MAC."""
-        return self._seal(body + b"lost")[:_LOSS_BYTES]
+        return self._signature(body + b"lost")[:_LOSS_BYTES]
 
-    def _seal(self, body: bytes) -> bytes:
+    def _signature(self, body: bytes) -> bytes:
         return hashlib.blake2b(body, digest_size=16, key=self._key, person=b"farmd reach").digest()

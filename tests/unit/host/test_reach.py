@@ -11,7 +11,7 @@ import pytest
 
 from farmd.findings.catalogue.system import CANNOT_LISTEN_FOR_FRAMES
 from farmd.host.frames import packet_filter, reach
-from farmd.host.frames.reach import Choice, Reach, Seals, Silence
+from farmd.host.frames.reach import Choice, FrameSigner, Reach, Silence
 from farmd.host.vips.answering import AnswerWatch
 from tests.raising import raises_kind
 from tests.unit import farms
@@ -49,14 +49,14 @@ def test_a_frame_that_came_a_round_earlier_than_its_twin_is_no_loss() -> None:
 
 
 def test_nobody_without_the_key_is_taken_for_a_node() -> None:
-    node, other = Seals(b"a key of nodes!!"), Seals(b"a key of nodes!!")
+    node, other = FrameSigner(b"a key of nodes!!"), FrameSigner(b"a key of nodes!!")
     frame = node.frame(USUAL, ONE)
 
     assert other.open(frame) == (USUAL, ONE)
     assert other.open(frame) is None, "somebody repeats it"
     assert other.open(node.frame(SPARE, ONE)) == (SPARE, ONE)
     assert other.open(SPARE + node.frame(USUAL, ONE)[6:]) is None, "it was for another address"
-    assert other.open(Seals(b"another key.....").frame(USUAL, ONE)) is None
+    assert other.open(FrameSigner(b"another key.....").frame(USUAL, ONE)) is None
     assert other.open(b"") is None
 
 
@@ -89,7 +89,7 @@ def test_who_pauses_every_eight_seconds_is_noticed_and_a_restart_of_farmd_is_not
     ],
 )
 def test_the_switch_is_blamed_only_for_frames_that_a_peer_has_sent(monkeypatch, pause_s, addresses, is_lost):
-    clock, wire, peer = MagicMock(return_value=0.0), MagicMock(), Seals(b"key")
+    clock, wire, peer = MagicMock(return_value=0.0), MagicMock(), FrameSigner(b"key")
     monkeypatch.setattr("farmd.host.frames.reach.time", MagicMock(monotonic=clock))
     node = Reach(USUAL, SPARE, b"key")
     node._wires = [(wire, b"node 9")]
@@ -149,7 +149,7 @@ def test_a_server_without_free_descriptors_says_that_it_cannot_hear(monkeypatch:
 
 def test_the_node_at_whose_port_the_switch_has_learned_the_usual_address_moves_too() -> None:
     """It hears everybody there. It went on telling neighbours that address, and two thirds of their clients waited."""
-    theirs, mine, choice = Seals(b"a key of nodes!!"), Seals(b"a key of nodes!!"), Choice(USUAL, SPARE)
+    theirs, mine, choice = FrameSigner(b"a key of nodes!!"), FrameSigner(b"a key of nodes!!"), Choice(USUAL, SPARE)
     for has_lost, expected in ((True, SPARE), (False, USUAL)):
         assert mine.open(theirs.frame(USUAL, ONE, has_lost=has_lost))
         assert choice.end_round(BOTH, peer_has_lost=ONE in mine.losers) == expected

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from farmd.lab import site
 from farmd.lab.plan import VIP
+from tests.support import website as site
 
 README = (Path(__file__).parents[3] / "README.md").read_text()
 

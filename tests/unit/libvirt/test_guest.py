@@ -18,7 +18,7 @@ from farmd.host import systemd
 from farmd.libvirt import definition, disks, needs, virsh
 from farmd.libvirt.definition import GuestDefinition
 from farmd.libvirt.domain_xml import DomainXml
-from farmd.libvirt.memory import MemorySeal, SavedMemory
+from farmd.libvirt.memory import MemoryManifest, SavedMemory
 from farmd.libvirt.node_files import write_value
 from farmd.libvirt.virsh import Domain, GuestPower, power_of
 from farmd.model.cluster.nodes import Role
@@ -116,23 +116,23 @@ def test_the_table_implies_a_unit_a_group_and_patient_checks():
         parse_module(MODULE + '[[vip]]\naddress = "192.0.2.100"\n', Path("win/module.toml"))
 
 
-def test_a_seal_fits_only_the_disks_of_its_moment(tmp_path):
+def test_a_manifest_fits_only_the_disks_of_its_moment(tmp_path):
     disk = tmp_path / "win.qcow2"
     disk.write_text("old")
     memory, stamp = SavedMemory(Domain("win"), tmp_path, "b"), [3, disk.stat().st_mtime_ns]
-    write_value(seal := MemorySeal("a", {str(disk): stamp}), tmp_path / "memory.json")
-    assert memory.fitting_seal() == seal
+    write_value(manifest := MemoryManifest("a", {str(disk): stamp}), tmp_path / "memory.json")
+    assert memory.fitting_manifest() == manifest
 
     os.utime(disk, ns=(0, stamp[1] + 1))
-    assert memory.fitting_seal() is None
+    assert memory.fitting_manifest() is None
 
     os.utime(disk, ns=(0, stamp[1]))
-    memory.unseal()
-    assert memory.fitting_seal() is None
+    memory.invalidate()
+    assert memory.fitting_manifest() is None
 
 
 def test_after_a_failed_restore_the_memory_waits_a_minute_for_the_node_that_saved_it():
-    failed = MemorySeal("a", {}).after_failure("b", 1000.0)
+    failed = MemoryManifest("a", {}).after_failure("b", 1000.0)
 
     assert failed.after_failure("b", 1059.0) == failed
     assert (failed.after_failure("b", 1061.0), failed.after_failure("a", 1001.0)) == (None, None)

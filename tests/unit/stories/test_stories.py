@@ -576,7 +576,7 @@ def test_clients_did_not_wait_while_the_last_server_still_served() -> None:
     assert story.text == f"web was started on node2, because {cause}. Clients waited at least 4 s."
 
 
-def test_the_timeline_has_one_row_for_what_several_nodes_saw_and_a_slab_for_each_state() -> None:
+def test_the_timeline_has_one_row_for_what_several_nodes_saw_and_a_tile_for_each_state() -> None:
     book, moments = hear("node2", lost(0))
     (draft,) = book.drafts
     moments += moments_of("node3", lost(0), NAMES, ahead_ms=-3)

@@ -15,7 +15,7 @@ from farmd.base.errors import BadRequest, FarmError, PeerError
 from farmd.base.net.codec import to_json
 from farmd.client import Client, read_answer
 from farmd.daemon.admin import operations
-from farmd.daemon.admin.errands import ErrandRoutes
+from farmd.daemon.admin.console_jobs import ConsoleJobRoutes
 from farmd.daemon.admin.operations import Operations
 from farmd.daemon.api import server as api
 from farmd.findings.catalogue.consent import CONSENT_NEEDED, PLAN_STALE, RISK_NOT_ACCEPTED
@@ -65,7 +65,7 @@ class Node:
             me=self.member, members=MEMBERS, member=by_name.get, state_dir=self.folder, api_socket=""
         )
         self.operations = Operations(config, self, self, self.heard, nullcontext, lambda *_: None)
-        routes = (*self.operations.routes, *ErrandRoutes(config, self, self.operations).routes)
+        routes = (*self.operations.routes, *ConsoleJobRoutes(config, self, self.operations).routes)
         self.app = api.build(FakeFarmd(self.folder), routes)
 
     async def heard(self):

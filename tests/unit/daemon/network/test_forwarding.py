@@ -9,7 +9,7 @@ import pytest
 
 from farmd.daemon.network import forwarding
 from farmd.filter.tables import forwarding_mac_prefix
-from farmd.host.frames.reach import Seals
+from farmd.host.frames.reach import FrameSigner
 from tests.unit import farms
 
 
@@ -31,17 +31,17 @@ class Rig:
         self.probes = forwarding.ForwardingProbes(config, b"key")
         self.probes.listen([link])
         self.peer = next(node.id for node in config.nodes if node != config.me)
-        seals, plain, marked = (
-            Seals(b"key"),
+        signer, plain, marked = (
+            FrameSigner(b"key"),
             mac_of(self.peer),
             forwarding_mac_prefix(config.farm) + bytes((self.peer, 1)),
         )
-        old = seals.frame(link.mac, plain)
+        old = signer.frame(link.mac, plain)
         self._frames = {
-            "p": lambda: seals.frame(link.mac, plain),
-            "m": lambda: seals.frame(link.mac, marked),
+            "p": lambda: signer.frame(link.mac, plain),
+            "m": lambda: signer.frame(link.mac, marked),
             "r": lambda: old,
-            "f": lambda: Seals(b"other").frame(link.mac, plain),
+            "f": lambda: FrameSigner(b"other").frame(link.mac, plain),
         }
 
     def blames(self, rounds: list[str], step_s: float = 1.0) -> bool:

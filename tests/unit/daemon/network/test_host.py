@@ -158,7 +158,7 @@ def test_the_switch_is_not_blamed_for_frames_that_a_bridge_takes(monkeypatch: py
     keeper._moves, keeper._emit, keeper._bridges = Offenders(1.0), MagicMock(), bridges
     keeper._usual_mac = keeper._config.virtual_mac
     keeper._reach = reach.Reach(keeper._config.virtual_mac, b"spare!", b"key")
-    wire, peer = MagicMock(), reach.Seals(b"key")
+    wire, peer = MagicMock(), reach.FrameSigner(b"key")
     keeper._reach._wires = [(wire, b"node 1")]
 
     for _ in range(15):

@@ -19,7 +19,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from farmd.findings.catalogue.lab import LAB_SERVER_COMMAND_FAILED
-from farmd.lab import chromium, pool, visits
+from farmd.lab import pool, visits
 from farmd.lab.crowd import Crawler, PlannedCrowd, add_addresses
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
@@ -27,6 +27,7 @@ from farmd.lab.plan import GATEWAY, SITE_NAME, VIP
 from farmd.lab.pool import PoolFault
 from farmd.lab.visits import PlannedVisit
 from farmd.model.network.rules import Address
+from tests.support import chromium
 
 INIT = f"farmctl init --vip {VIP} --port 80"
 INVITE = "farmctl invite"

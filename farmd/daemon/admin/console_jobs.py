@@ -23,10 +23,10 @@ from farmd.model.runtime.callers import AccessRole
 from farmd.operations.book import line_text
 from farmd.operations.record import OperationLog
 
-_ERRANDS = {"removal": "removal", "checkup": "checkup", "restart": "restart"}
+_JOBS = {"removal": "removal", "checkup": "checkup", "restart": "restart"}
 
 
-class ErrandRoutes(Controller):
+class ConsoleJobRoutes(Controller):
     """The API routes for a rolling restart and a checkup."""
 
     name = "errands"
@@ -44,8 +44,8 @@ class ErrandRoutes(Controller):
 
     async def _show(self, errand: str) -> Mapping[str, Any]:
         """Return the output and the steps so far of this node's last removal, checkup or restart."""
-        if errand not in _ERRANDS:
-            raise NO_SUCH_OPERATION.error(name=errand, **_ERRANDS)
+        if errand not in _JOBS:
+            raise NO_SUCH_OPERATION.error(name=errand, **_JOBS)
         log = OperationLog.read(self._config.state_dir / f"{errand}.txt")
         return {"text": log.text, "steps": log.steps}
 
