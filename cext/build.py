@@ -22,7 +22,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-MODULE = "farmd.filter._libbpf"
+MODULE = "farmd.cluster.filter._libbpf"
 CHECKSUM_MODULE = "farmd._checksum"
 
 
@@ -36,9 +36,9 @@ def build(root: Path = ROOT) -> list[Path]:
 
 
 def build_filter(root: Path) -> list[Path]:
-    """Compile `ebpf/farm.bpf.c` for the kernel's virtual machine, in the builds of `farmd.filter.control`.
+    """Compile `ebpf/farm.bpf.c` for the kernel's virtual machine, in the builds of `farmd.cluster.filter.control`.
 
-    Also compiles the programs of `farmd.filter.ports` and `farmd.filter.taps`.
+    Also compiles the programs of `farmd.cluster.filter.ports` and `farmd.cluster.filter.taps`.
     """
     return [
         _build_object(root, "farm.bpf.o"),
@@ -50,8 +50,8 @@ def build_filter(root: Path) -> list[Path]:
 
 
 def _build_object(root: Path, name: str, *defines: str, source: str = "ebpf/farm.bpf.c") -> Path:
-    """Compile `source` with these `defines` into `farmd/filter/<name>`, unless that file is up to date."""
-    target = root / "farmd" / "filter" / name
+    """Compile `source` with these `defines` into `farmd/cluster/filter/<name>`, unless that file is up to date."""
+    target = root / "farmd/cluster/filter" / name
     sources = [*(root / "ebpf").glob("*.[ch]"), Path(__file__)]
     if _is_fresh(target, sources):
         return target
@@ -68,7 +68,7 @@ def _build_object(root: Path, name: str, *defines: str, source: str = "ebpf/farm
 
 def build_binding(root: Path) -> Path:
     """Generate and compile the cffi module; it uses Python's stable ABI."""
-    target = root / "farmd" / "filter" / "_libbpf.abi3.so"
+    target = root / "farmd/cluster/filter" / "_libbpf.abi3.so"
     cdef, glue = root / "cext" / "libbpf.cdef", root / "cext" / "libbpf.c"
     abi, *shared = (root / "ebpf" / name for name in ("farm_abi.h", "siphash.h", "hashkey.h", "waits.h", "networks.h"))
     if _is_fresh(target, [cdef, glue, *(root / "cext").glob("*.h"), abi, *shared, Path(__file__)]):

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// How C reaches the undo log, which keeps what a resync overwrites (farmd/trees/undo). Plain declarations only,
+// How C reaches the undo log, which keeps what a resync overwrites (farmd/files/copying/undo). Plain declarations only,
 // because cffi reads this file, too. keep.h has the functions to call.
 #ifndef FARM_KEEPER_H
 #define FARM_KEEPER_H

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// The C half of farmd.filter._libbpf: what cffi cannot say by itself.
+// The C half of farmd.cluster.filter._libbpf: what cffi cannot say by itself.
 #include <errno.h>
 #include <netinet/in.h>
 #include <stdarg.h>

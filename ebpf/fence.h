@@ -128,7 +128,7 @@ __noinline int farm_note_connection(frame_context *ctx, __u32 kind, __u64 flow)
 		if (slot->flow == flow && bpf_ntohl(tcp->seq) - slot->last_sequence + NEAR_BYTES < 2 * NEAR_BYTES)
 			return 0;
 	}
-	slot->is_open = 0; // the daemon (farmd/filter/fence.py) may read now, and skips a slot that is not open
+	slot->is_open = 0; // the daemon (farmd/cluster/filter/fence.py) may read now, and skips a slot that is not open
 	slot->flow = flow;
 	slot->client_port = tcp->source;
 	slot->vip_port = tcp->dest;

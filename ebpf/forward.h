@@ -38,7 +38,7 @@ enum trail_ttl {
 	TTL_LAST_HOP = TTL_UNSENT - 2 * FARM_HOPS,
 };
 
-// A word of struct farm_macs. Mirrored in farmd/filter/routes.py.
+// A word of struct farm_macs. Mirrored in farmd/cluster/filter/routes.py.
 static const __u64 MAC_BITS = (1ULL << 48) - 1;
 static const __u64 READS_TTL = 1ULL << 48; // the node has said that it finds a trail in the TTL
 

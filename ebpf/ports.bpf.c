@@ -4,7 +4,7 @@
 #include <bpf/bpf_helpers.h>
 #include <bpf/bpf_endian.h>
 
-// Written once by farmd/filter/ports.py, before the programs are pinned.
+// Written once by farmd/cluster/filter/ports.py, before the programs are pinned.
 struct {
 	__u16 first, last; // the ports that farmd gives to applications
 	__u16 own;

@@ -139,7 +139,7 @@ static __always_inline struct farm_session *find_session(const struct packet *p,
 	struct farm_session *session;
 
 	ends->client = p->client;
-	ends->vip = vip ^ vip >> 16 ^ vip >> 32 ^ vip >> 48; // mirrored by _key() in farmd/filter/sessions.py
+	ends->vip = vip ^ vip >> 16 ^ vip >> 32 ^ vip >> 48; // mirrored by _key() in farmd/cluster/filter/sessions.py
 	ends->client_port = p->client_port;
 	ends->vip_port = p->vip_port;
 	ends->protocol = p->protocol;

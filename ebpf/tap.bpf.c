@@ -13,7 +13,7 @@
 // The filter's own map: see maps.h.
 struct farm_bitmaps farm_groups[FARM_GROUPS] SEC(".data.farm_planes");
 
-// The index of the module's group. Written by farmd/filter/taps.py.
+// The index of the module's group. Written by farmd/cluster/filter/taps.py.
 __u32 farm_tap_group SEC(".data.farm_tap_group");
 
 SEC("tc")

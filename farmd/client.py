@@ -24,8 +24,7 @@ from farmd.base.errors import FarmError, error_from, reason
 from farmd.base.errors import NotPermitted as NotPermitted
 from farmd.base.errors import RemoteError as RemoteError
 from farmd.base.errors import TimedOut as TimedOut
-from farmd.base.places import DEFAULT_SOCKET, LABS_DIR
-from farmd.findings.catalogue.client import (
+from farmd.base.findings.catalogue.client import (
     ANSWER_LOST,
     ANSWER_NOT_FARMDS,
     FARMD_CANNOT_START,
@@ -35,6 +34,7 @@ from farmd.findings.catalogue.client import (
     REMEDY_IN_LAB,
     SOCKET_FORBIDDEN,
 )
+from farmd.base.places import DEFAULT_SOCKET, LABS_DIR
 from farmd.model.cluster.nodes import LEAVE_WITHIN_S
 from farmd.model.envelope import API_VERSION, OPERATION_VARIABLE
 from farmd.model.rolling import PROBE_S, CanaryData, CheckOutcomes, RollData
@@ -179,7 +179,7 @@ class Client:
         """
         from threading import Thread
 
-        from farmd.diagnosis import nodes_to_ask
+        from farmd.model.cluster.asking import nodes_to_ask
 
         statuses: dict[str, FarmStatus | str] = {}
 
@@ -773,7 +773,7 @@ class Client:
         try:
             return self._call(method, target, kind, body, extra_s=extra_s)
         except FarmError as error:
-            from farmd.findings.consent import unanswered_plan
+            from farmd.base.findings.consent import unanswered_plan
 
             if (plan := unanswered_plan(error)) is None:
                 raise
@@ -858,8 +858,8 @@ class _HttpsNode:
 
         Raises FarmError if the URL or the token is malformed, or `ca_file` cannot be read.
         """
+        from farmd.base.findings.catalogue.https_client import CA_FILE_UNREADABLE, NOT_A_TOKEN, NOT_AN_API_URL
         from farmd.base.net import tls
-        from farmd.findings.catalogue.https_client import CA_FILE_UNREADABLE, NOT_A_TOKEN, NOT_AN_API_URL
 
         # Neither refusal repeats the value, which may hold a secret.
         url_match = re.fullmatch(
@@ -882,8 +882,8 @@ class _HttpsNode:
         """Send one request over HTTPS, and return the status and the body of the response. Raises FarmError."""
         from ssl import SSLCertVerificationError
 
+        from farmd.base.findings.catalogue.https_client import NODE_TIMED_OUT, NODE_UNREACHABLE, NODE_UNTRUSTED
         from farmd.base.net.blocking_http import HttpEndpoint
-        from farmd.findings.catalogue.https_client import NODE_TIMED_OUT, NODE_UNREACHABLE, NODE_UNTRUSTED
 
         endpoint = HttpEndpoint(urlsplit(self.url).netloc, None, within_s, self._tls)
         try:

@@ -4,8 +4,7 @@
 import re
 from pathlib import Path
 
-from farmd.diagnosis.links import STANDBY_BEHIND, codes
-from farmd.findings.catalogue import (
+from farmd.base.findings.catalogue import (
     access_logs,
     backups,
     balancing,
@@ -30,8 +29,9 @@ from farmd.findings.catalogue import (
     trials,
     updates,
 )
+from farmd.status.diagnosis.links import STANDBY_BEHIND, codes
 
-FILE = Path(__file__).parents[1] / "farmd/metrics/files/farm-alerts.yml"
+FILE = Path(__file__).parents[1] / "farmd/status/metrics/files/farm-alerts.yml"
 
 # fmt: off
 OF_RISKS = {

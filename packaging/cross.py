@@ -30,7 +30,7 @@ def compile_into(libraries: Path, architecture: str, cache: Path) -> None:
         clone = Path(scratch)
         for folder in ("cext", "ebpf"):
             shutil.copytree(ROOT / folder, clone / folder)
-        (clone / "farmd/filter").mkdir(parents=True)
+        (clone / "farmd/cluster/filter").mkdir(parents=True)
         compiler = f"clang --target={architecture}-linux-gnu --sysroot={system} -fuse-ld=lld"
         compiler += f" -I{system}/usr/include/python{PYTHONS[0]}"
         subprocess.run(

@@ -18,7 +18,7 @@ from grafana_foundation_sdk.models import dashboard as model
 from grafana_foundation_sdk.models.prometheus import PromQueryFormat
 from grafana_foundation_sdk.models.table import Options as TableOptions
 
-FILE = Path(__file__).parents[1] / "farmd/metrics/files/farm-overview.json"
+FILE = Path(__file__).parents[1] / "farmd/status/metrics/files/farm-overview.json"
 _SOURCE = looks.DataSourceRef(type_val="prometheus", uid="${datasource}")
 _SERVICE = '{@,service=~"$service"}'
 _TRAFFIC = '{@,service=~"$service",node=~"$member"}'

@@ -13,7 +13,7 @@ import reference
 
 from farmd import __version__
 from farmd.base.manual import MERGED
-from farmd.cli.errors import exit_code_table
+from farmd.interfaces.cli.errors import exit_code_table
 
 ROOT = Path(__file__).parents[1]
 _REDIRECT = '<!DOCTYPE html><meta http-equiv="refresh" content="0; url={url}"><a href="{url}">This page has moved.</a>'

@@ -26,8 +26,8 @@ import libraries
 from targets import ARCHITECTURES, OLDEST_GLIBC, PYTHONS
 
 from farmd import __version__
-from farmd.install import layout
-from farmd.install.layout import Kind
+from farmd.control.install import layout
+from farmd.control.install.layout import Kind
 
 ROOT = Path(__file__).parents[1]
 HERE = ROOT / "packaging"
@@ -139,7 +139,7 @@ def _write_tree(tree: Path, architecture: str, wheel: Path, share: Path) -> None
     if architecture != platform.machine():
         cross.compile_into(folder, architecture, CACHE)
     libraries.strip(folder)
-    _run("llvm-strip", "--strip-debug", *folder.glob("farmd/filter/*.bpf.o"))
+    _run("llvm-strip", "--strip-debug", *folder.glob("farmd/cluster/filter/*.bpf.o"))
     shutil.copytree(libraries.locked(architecture, CACHE), folder, dirs_exist_ok=True)
 
 

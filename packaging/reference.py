@@ -20,9 +20,11 @@ from typing import Any, get_origin
 import typer.main
 from pydantic.fields import FieldInfo
 
+from farmd.base.findings.catalogue import kinds_by_code
+from farmd.base.findings.finding import Severity
+from farmd.base.findings.template import outline
 from farmd.base.manual import title_of, topics
-from farmd.cli.command_line import build_app
-from farmd.cli.errors import exit_code_table
+from farmd.cluster.filter.reasons import Reason
 from farmd.config.app import schema as app_schema
 from farmd.config.durations import duration_text
 from farmd.config.farm import schema as farm_schema
@@ -31,14 +33,12 @@ from farmd.config.mirror import schema as mirror_schema
 from farmd.config.mirror.reader import Directory, MirrorConfig
 from farmd.config.module import schema as module_schema
 from farmd.daemon.api.openapi import public_routes
-from farmd.filter.reasons import Reason
-from farmd.findings.catalogue import kinds_by_code
-from farmd.findings.finding import Severity
-from farmd.findings.template import outline
-from farmd.metrics.catalogue import CATALOGUE
+from farmd.interfaces.cli.command_line import build_app
+from farmd.interfaces.cli.errors import exit_code_table
 from farmd.model.cluster import buckets, nodes
 from farmd.model.network import rules
 from farmd.modules.catalogue import entries
+from farmd.status.metrics.catalogue import CATALOGUE
 
 ROOT = Path(__file__).parents[1]
 _WORDS = tomllib.loads(Path(__file__).with_suffix(".toml").read_text())
@@ -335,7 +335,7 @@ def _alerts() -> Iterator[str]:
         "today. `info`: good to know."
     )
     rows = []
-    for rule in (ROOT / "farmd/metrics/files/farm-alerts.yml").read_text().split("- alert: ")[1:]:
+    for rule in (ROOT / "farmd/status/metrics/files/farm-alerts.yml").read_text().split("- alert: ")[1:]:
         said = dict(re.findall(r"\b(for|severity|summary|runbook_url): (.+?)'?\n", rule))
         said["severity"] = re.split(r"\W", said["severity"])[0]
         is_by_code = "$labels" in said["runbook_url"]

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from farmd.install.layout import ARCHITECTURES, PYTHONS
+from farmd.control.install.layout import ARCHITECTURES, PYTHONS
 
 __all__ = ["ARCHITECTURES", "OLDEST_DEBIAN", "OLDEST_GLIBC", "PYTHONS", "is_needed", "marker", "pip_options"]
 

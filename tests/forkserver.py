@@ -30,7 +30,12 @@ from typing import IO, Any
 from farmd.base import libc
 
 PRELOADED = {
-    "farmd.cli": ("farmd.cli.main", "farmd.cli.command_line", "farmd.cli.mirror.commands", "farmd.client"),
+    "farmd.interfaces.cli": (
+        "farmd.interfaces.cli.main",
+        "farmd.interfaces.cli.command_line",
+        "farmd.interfaces.cli.mirror.commands",
+        "farmd.client",
+    ),
     "farmd.daemon": ("farmd.daemon.main", "farmd.config.mirror.schema"),
     "farmd.mirror.node.worker": ("farmd.mirror.node.worker",),
 }

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The verdict on a status, as tests compare it."""
 
-from farmd.diagnosis import diagnose
+from farmd.status.diagnosis import diagnose
 
 
 def unhealthy(status, said=None):

@@ -18,7 +18,7 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 from bench.cost.processor import cpu_percent
-from farmd.filter.meter import TrafficMeter
+from farmd.cluster.filter.meter import TrafficMeter
 from farmd.lab.lab import Lab
 
 _PAIRS = 1000

@@ -28,13 +28,13 @@ from typing import Any
 
 from bench.report import publish, table
 from farmd.client import Client
+from farmd.control.operations.clients import Clients
+from farmd.control.operations.progress import run
+from farmd.control.operations.sync import sync
 from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.plan import LabPlan
-from farmd.operations.clients import Clients
-from farmd.operations.progress import run
-from farmd.operations.sync import sync
 
 NODES = ("node1", "node2", "node3")
 PER_FOLDER = 100
@@ -97,7 +97,7 @@ class SyncBench:
         """Each program takes node1's files to the other two nodes. `changed` must then be there."""
         source = self.folder / "node1" / case
         socket = str(self.lab.api("node1").path)
-        took = {"farmd_s": self.timed([sys.executable, "-m", "farmd.cli", "--socket", socket, "sync", case])}
+        took = {"farmd_s": self.timed([sys.executable, "-m", "farmd.interfaces.cli", "--socket", socket, "sync", case])}
         time.sleep(_QUIET_S)
         for node in NODES:  # It waits for the agent's lock.
             run(sync(Clients(self.lab.api(node).path), "compare", [case]))
@@ -126,7 +126,7 @@ class SyncBench:
         for node in NODES:
             for process in netns.processes(self.lab.plan.host(node).namespace):
                 with suppress(OSError):
-                    if b"farmd.sync.agent" in Path(f"/proc/{process.pid}/cmdline").read_bytes():
+                    if b"farmd.files.shared_paths.agent" in Path(f"/proc/{process.pid}/cmdline").read_bytes():
                         peaks += map(
                             int, re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{process.pid}/status").read_text())
                         )

@@ -35,12 +35,12 @@ from typing import Any
 from bench.mirror.link import SOURCE, SOURCE_IP, TARGET, TARGET_IP, inside, link, see_rsync
 from bench.report import publish, table
 from farmd.base.files.handles import scoped
+from farmd.files.copying.beneath import sync_file_system
 from farmd.lab.netns import in_namespace
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.replica_state import MUST_COMPARE_ALL
 from farmd.model.runtime.events import MirrorEventType
-from farmd.stories.moments import utc_ms
-from farmd.trees.beneath import sync_file_system
+from farmd.status.stories.moments import utc_ms
 from tests.mirror.support.logpair import LogPair
 from tests.mirror.support.nodes import TwoNodes, begin, equal, mutated
 

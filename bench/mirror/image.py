@@ -26,8 +26,8 @@ from pathlib import Path
 from bench.mirror.places import disk
 from bench.report import publish, table
 from farmd.config.mirror.reader import IMAGE_FILE
+from farmd.files.copying.beneath import sync_file_system
 from farmd.mirror.datapath.packing import pack
-from farmd.trees.beneath import sync_file_system
 from tests.mirror.support.images import PlainImage
 from tests.mirror.support.pair import Pair
 from tests.mirror.support.trees import differences

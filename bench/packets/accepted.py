@@ -31,12 +31,12 @@ from scapy.layers.inet6 import IPv6
 from scapy.layers.l2 import Ether
 
 from bench.report import publish, table
+from farmd.cluster.filter.control import PULL_OBJECT, xdp_object
+from farmd.cluster.filter.kernel import FilterLink, Loaded, Program, load
+from farmd.cluster.filter.lists import KernelBlocks
+from farmd.cluster.filter.meter import TrafficMeter
+from farmd.cluster.filter.reasons import VERDICTS, Verdict
 from farmd.config.farm.values import AttachMode
-from farmd.filter.control import PULL_OBJECT, xdp_object
-from farmd.filter.kernel import FilterLink, Loaded, Program, load
-from farmd.filter.lists import KernelBlocks
-from farmd.filter.meter import TrafficMeter
-from farmd.filter.reasons import VERDICTS, Verdict
 from farmd.model.network.networks import PackedNetwork, host_network, network_text
 from farmd.model.refusals import ConnectionLimits
 from tests.packet.rig import CLIENT4, CLIENT6, CLIENT_MAC, NODE_MAC, VIP4, VIP6, VIRTUAL_MAC, Rig

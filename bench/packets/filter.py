@@ -32,7 +32,7 @@ from scapy.packet import Raw
 
 from bench.packets.realtime import take_cpu
 from bench.report import percentile, publish, table
-from farmd.filter.kernel import FilterLink, Program, load
+from farmd.cluster.filter.kernel import FilterLink, Program, load
 from farmd.model.network.rules import Address, Affinity, Protocol, Rule
 from tests.packet.rig import CLIENT4, CLIENT6, CLIENT_MAC, KEY, NODE4, NODE6, RULES, VIP4, VIP6, VIRTUAL_MAC, Rig
 from tests.unit import farms

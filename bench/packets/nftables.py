@@ -25,8 +25,8 @@ from pathlib import Path
 
 from bench.packets.accepted import CLIENTS, compile_bpf, segment
 from bench.report import publish, table
+from farmd.cluster.filter.kernel import Loaded, load
 from farmd.config.farm.values import AttachMode
-from farmd.filter.kernel import Loaded, load
 from tests.packet.rig import NODE_MAC, VIP4, Rig
 
 GOALS = {"data": 0.4, "ACK": 0.4, "SYN": 0.8}

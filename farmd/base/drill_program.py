@@ -2,7 +2,7 @@
 """The two ends of a *drill program*: the part of a standby drill that talks to this node's engine or libvirt.
 
 Containers and guests cannot start in the sandbox, so such a program runs as root on the node, and isolates them itself.
-`farmd.sandbox.on_node` runs `python -m PROGRAM VERB` with a `NodeDrill` on standard input, in this order:
+`farmd.mirror.sandbox.on_node` runs `python -m PROGRAM VERB` with a `NodeDrill` on standard input, in this order:
 
     examine   before the replica is cloned: is there a reason why no drill can be isolated?
     run       starts the application on the clones, and judges it. It is killed when the standby is needed

@@ -34,7 +34,7 @@ class FarmError(Exception):
     accept = ""
     """The loss, such as `stale`, that an administrator must accept to have the command carried out anyway."""
     finding = ""
-    """The code of the finding behind it, such as `no-other-node`; "" if it has none. See `farmd.findings`."""
+    """The code of the finding behind it, such as `no-other-node`; "" if it has none. See `farmd.base.findings`."""
 
     def __init__(self, subject: str, cause: str, next_step: str) -> None:
         super().__init__(f"{subject}: {cause}. {next_step}")

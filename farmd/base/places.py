@@ -14,7 +14,7 @@ EVENTS_FILE = "events.jsonl"
 AUTHORITY = "ca.pem"
 CERTIFICATE, KEY = "server.pem", "server.key"
 NAMED, NAMED_KEY = "console.pem", "console.key"
-"""The certificate and key that farm-web shows to callers that ask for a host name (`farmd.web.certificate`)."""
+"""The certificate and key that farm-web shows for a host name (`farmd.interfaces.web.certificate`)."""
 NEW_NODE = "new-node"
 """This file is in the state folder from `farmctl join` until all modules have begun on the node.
 

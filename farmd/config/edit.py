@@ -17,9 +17,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from farmd.base.errors import ConfigError
+from farmd.base.findings.catalogue.mirror_changes import KEY_NOT_REWRITTEN
 from farmd.config.positions import EntryPart, Path
 from farmd.config.toml_text import EntryKind, TomlEntry, inline, key_text, scan, tables
-from farmd.findings.catalogue.mirror_changes import KEY_NOT_REWRITTEN
 
 _MARK = "\ufeff"
 _SPACE = " \t\r\n"

@@ -6,7 +6,7 @@ from __future__ import annotations
 import secrets
 from urllib.parse import urlsplit
 
-from farmd.findings.catalogue.mirror_settings import NOT_A_STORE, PASSWORD_IN_STORE_NAME
+from farmd.base.findings.catalogue.mirror_settings import NOT_A_STORE, PASSWORD_IN_STORE_NAME
 
 CREDENTIALS = "third-vote.key"
 """A file beside farm.toml, if the store wants to know who asks: lines `id: ...`, `secret: ...`, `region: ...`."""

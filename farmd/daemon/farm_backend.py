@@ -16,8 +16,24 @@ from urllib.parse import quote
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import ConfigError, FarmError, NotFound, Refused
-from farmd.blocking.replica import BlockReplica
+from farmd.base.findings.catalogue.api import NO_SUCH_FARM_MEMBER, NO_SUCH_GROUP, NO_SUCH_PATH
+from farmd.base.findings.catalogue.footprint import DRAIN_WOULD_LOSE_DATA
+from farmd.base.findings.catalogue.member_commands import (
+    ALONE_ONLY_LOCALLY,
+    CANNOT_CALL_BACK,
+    COMMAND_TAKEN_BACK,
+    NO_VIEW_YET,
+    NODE_IS_WITNESS,
+    WEIGHT_HAS_NO_EFFECT,
+)
+from farmd.base.findings.catalogue.network import STATE_DISK_FULL, STATE_DISK_READ_ONLY
+from farmd.base.findings.catalogue.operations import NOT_AGREED
+from farmd.base.findings.finding import Finding, reworded
+from farmd.cluster.blocking.replica import BlockReplica
 from farmd.cluster.engine.report import EngineReport
+from farmd.cluster.filter.control import Filter, Probe
+from farmd.cluster.filter.meter import TrafficMeter
+from farmd.cluster.filter.reasons import verdict_of
 from farmd.cluster.protocol.values.requests import Drain, Ready, SetWeight
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.daemon.api.backend import ServerBackend, with_controllers
@@ -39,22 +55,6 @@ from farmd.daemon.runtime.context import DaemonLifetime
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.engine_client import MemberRequest
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.filter.control import Filter, Probe
-from farmd.filter.meter import TrafficMeter
-from farmd.filter.reasons import verdict_of
-from farmd.findings.catalogue.api import NO_SUCH_FARM_MEMBER, NO_SUCH_GROUP, NO_SUCH_PATH
-from farmd.findings.catalogue.footprint import DRAIN_WOULD_LOSE_DATA
-from farmd.findings.catalogue.member_commands import (
-    ALONE_ONLY_LOCALLY,
-    CANNOT_CALL_BACK,
-    COMMAND_TAKEN_BACK,
-    NO_VIEW_YET,
-    NODE_IS_WITNESS,
-    WEIGHT_HAS_NO_EFFECT,
-)
-from farmd.findings.catalogue.network import STATE_DISK_FULL, STATE_DISK_READ_ONLY
-from farmd.findings.catalogue.operations import NOT_AGREED
-from farmd.findings.finding import Finding, reworded
 from farmd.host.net.link_ioctl import mac_of
 from farmd.model.answers import (
     CounterData,
@@ -72,8 +72,8 @@ from farmd.model.explanation import Explanation
 from farmd.model.network.networks import host_network
 from farmd.model.network.question import Question
 from farmd.model.refusals import LimitData
-from farmd.modules.kinds import workload_of
-from farmd.traffic.ledger import TrafficLedger
+from farmd.modules.kinds.choosing import workload_of
+from farmd.status.traffic.ledger import TrafficLedger
 
 _LEAST_BYTES = 16 << 20
 """With less free space than this, `status` warns that the disk is full."""

@@ -10,9 +10,12 @@ from typing import Any
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
+from farmd.base.findings.finding import Finding
 from farmd.cluster.engine.calls import TakePauses
 from farmd.cluster.engine.config_store import KeyedConfig
 from farmd.cluster.engine.settings.engine_config import TRAFFIC_WANTED, UNWRITTEN, VOTE_WANTED
+from farmd.cluster.filter.control import Filter
+from farmd.cluster.filter.lone_fence import LoneFence
 from farmd.config.farm.values import Delivery, FarmConfig, Profile
 from farmd.daemon.admin.comparisons import RegularComparisons
 from farmd.daemon.admin.drills import Drills, TimedSwaps
@@ -84,9 +87,6 @@ from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.events import dated
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.weights import OwnWeights
-from farmd.filter.control import Filter
-from farmd.filter.lone_fence import LoneFence
-from farmd.findings.finding import Finding
 from farmd.host.frames import reach
 from farmd.host.net import listeners
 from farmd.host.vips.early_bind import end_early_bind

@@ -14,7 +14,6 @@ from functools import partial
 from pathlib import Path
 
 from farmd import __version__
-from farmd.access.authenticator import Authenticator
 from farmd.base import libc
 from farmd.base.clock import refuse_time_namespace
 from farmd.base.errors import ConfigError, FarmError
@@ -24,9 +23,13 @@ from farmd.base.service_manager import notify_systemd
 from farmd.base.threads import reserve_threads
 from farmd.client import start_failure_file
 from farmd.cluster.engine.config_store import KeyedConfig
+from farmd.cluster.filter.control import Filter
 from farmd.config import excerpt
 from farmd.config.farm import reader
 from farmd.config.farm.values import Member, ServerConfig
+from farmd.control.access.authenticator import Authenticator
+from farmd.control.revisions import folder
+from farmd.control.revisions.archive import RevisionArchive
 from farmd.daemon.admin.access_lists import AccessLists
 from farmd.daemon.admin.certificate import ServerCertificate
 from farmd.daemon.admin.console_jobs import ConsoleJobRoutes
@@ -65,13 +68,10 @@ from farmd.daemon.runtime.configs import LocalConfigs, with_interfaces
 from farmd.daemon.runtime.context import Ending
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.server import Daemon
-from farmd.filter.control import Filter
 from farmd.host.firewall import private
 from farmd.host.launch import PlainProcesses, SystemdUnits
 from farmd.model.cluster.nodes import Role
 from farmd.model.network.interfaces import InterfaceFacts
-from farmd.revisions import folder
-from farmd.revisions.archive import RevisionArchive
 
 EXIT_FAILED = 1
 EXIT_CONFIG = 9

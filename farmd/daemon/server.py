@@ -12,8 +12,9 @@ from typing import Any
 
 from starlette.types import ASGIApp
 
-from farmd.access.authenticator import Authenticator
 from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue.changes import FARM_REMOVED_FROM_FILE, RUN_DIRECTORY_READ_ONLY
+from farmd.base.findings.finding import event_of
 from farmd.base.log import log
 from farmd.base.privacy import with_private_causes
 from farmd.base.service_manager import feed_watchdog
@@ -21,6 +22,9 @@ from farmd.client import network_socket
 from farmd.cluster.engine.config_store import KeyedConfig
 from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig, ServerConfig
+from farmd.control.access.authenticator import Authenticator
+from farmd.control.revisions.files import ClusterFiles
+from farmd.control.revisions.folder import edits_aside, snapshot
 from farmd.daemon.api import server as api
 from farmd.daemon.api import unix_socket
 from farmd.daemon.api.backend import ServerBackend
@@ -30,13 +34,9 @@ from farmd.daemon.local_farm import LocalFarm
 from farmd.daemon.runtime.context import Ending
 from farmd.daemon.runtime.controller import Controller, keep_running
 from farmd.daemon.runtime.events import EventLog
-from farmd.findings.catalogue.changes import FARM_REMOVED_FROM_FILE, RUN_DIRECTORY_READ_ONLY
-from farmd.findings.finding import event_of
 from farmd.host.launch import Launcher, SystemdUnits
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.cluster.view import ConfigId, View
-from farmd.revisions.files import ClusterFiles
-from farmd.revisions.folder import edits_aside, snapshot
 
 _ANSWER_FIRST_S = 0.1
 """Seconds from accepting a reload to stopping the API, so that the caller still gets the answer."""

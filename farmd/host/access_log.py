@@ -13,8 +13,12 @@ from pathlib import Path
 
 from farmd.base.errors import reason
 from farmd.base.files.handles import scoped, through
-from farmd.findings.catalogue.access_logs import ACCESS_LOG_NOT_A_FILE, ACCESS_LOG_NOT_UNDERSTOOD, ACCESS_LOG_UNREADABLE
-from farmd.findings.finding import Finding
+from farmd.base.findings.catalogue.access_logs import (
+    ACCESS_LOG_NOT_A_FILE,
+    ACCESS_LOG_NOT_UNDERSTOOD,
+    ACCESS_LOG_UNREADABLE,
+)
+from farmd.base.findings.finding import Finding
 from farmd.host.log_lines import is_loopback, parse_line
 from farmd.model.cluster.buckets import BUCKETS
 from farmd.model.measured.traffic import Outcomes

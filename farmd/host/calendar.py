@@ -12,8 +12,8 @@ from bisect import bisect_left
 from datetime import UTC, datetime, tzinfo
 from itertools import takewhile
 
+from farmd.base.findings.catalogue.timers import SCHEDULE_UNREADABLE
 from farmd.base.zones import find_zone
-from farmd.findings.catalogue.timers import SCHEDULE_UNREADABLE
 from farmd.host import command
 from farmd.model import schedules
 

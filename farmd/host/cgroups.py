@@ -14,8 +14,8 @@ from pathlib import Path
 
 from farmd.base.errors import reason
 from farmd.base.files.mount_table import MountTable
+from farmd.base.findings.catalogue.system import CGROUP_NOT_LISTED, CGROUP_NOT_MADE, NO_CGROUP2, PROCESSES_HANG
 from farmd.base.lack import may_be_gone
-from farmd.findings.catalogue.system import CGROUP_NOT_LISTED, CGROUP_NOT_MADE, NO_CGROUP2, PROCESSES_HANG
 from farmd.host.processes import detached_from
 
 _FOLDER = "farmd"

@@ -4,8 +4,8 @@
 from __future__ import annotations
 
 from farmd.base.errors import reason
+from farmd.base.findings.catalogue.system import PROGRAM_MISSING
 from farmd.base.programs import CommandEnd, run_async
-from farmd.findings.catalogue.system import PROGRAM_MISSING
 
 
 async def run(argv: list[str], next_step: str, timeout_s: float | None = None) -> CommandEnd:

@@ -25,10 +25,10 @@ from typing import Any
 from farmd.base import programs
 from farmd.base.errors import FarmError, reason
 from farmd.base.files.mount_table import MountTable
+from farmd.base.findings.catalogue.footprint import CONTAINER_DATA_OUTSIDE, CONTAINER_RESTARTS_ITSELF
 from farmd.base.lack import may_be_gone
 from farmd.base.net.codec import from_json, to_json
 from farmd.config.module.values import ModuleConfig
-from farmd.findings.catalogue.footprint import CONTAINER_DATA_OUTSIDE, CONTAINER_RESTARTS_ITSELF
 from farmd.host import cgroups, systemd, writes
 
 _ENGINE_PROCESSES = {"docker": "dockerd", "podman": "conmon"}

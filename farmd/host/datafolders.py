@@ -44,9 +44,9 @@ from farmd.base.files.mount_table import MountTable
 from farmd.base.files.owners import give_to_local_owners, owners_of
 from farmd.base.files.parents import describe_parents, make_parents
 from farmd.base.files.walk import names_below
+from farmd.base.findings.catalogue.system import FOLDERS_NOT_EXAMINED
 from farmd.base.lack import may_be_gone
 from farmd.base.phrases import in_bytes
-from farmd.findings.catalogue.system import FOLDERS_NOT_EXAMINED
 from farmd.host import systemd
 from farmd.host.cgroups import group_of, mount, processes_in
 

@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import Any
 
 from farmd.base.clock import utc_of_s
-from farmd.findings.catalogue.system import SYSTEMCTL_FAILED, SYSTEMCTL_TIMED_OUT
+from farmd.base.findings.catalogue.system import SYSTEMCTL_FAILED, SYSTEMCTL_TIMED_OUT
 from farmd.host import command
 from farmd.model.journal import JournalData, LogLine
 

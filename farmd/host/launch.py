@@ -19,10 +19,10 @@ from pathlib import Path
 from typing import Protocol, TypeVar
 
 from farmd.base.errors import FarmError, reason_and_file
+from farmd.base.findings.catalogue.host import START_FAILED, START_HANGS
+from farmd.base.findings.catalogue.system import PROCESS_NOT_STARTED, SYSTEMD_RUN_FAILED
+from farmd.base.findings.catalogue.tools import UNIT_STILL_RUNS
 from farmd.base.phrases import last_line_of
-from farmd.findings.catalogue.host import START_FAILED, START_HANGS
-from farmd.findings.catalogue.system import PROCESS_NOT_STARTED, SYSTEMD_RUN_FAILED
-from farmd.findings.catalogue.tools import UNIT_STILL_RUNS
 from farmd.host import command, processes, systemd
 from farmd.host.progress import StartProgress
 

@@ -30,10 +30,10 @@ from farmd.base.files.durable import replace_file, sync_folder
 from farmd.base.files.handles import scoped, through_for_others
 from farmd.base.files.links import open_folder, private_folder, real_path, shut_out_others
 from farmd.base.files.owners import change_owners, owners_of
+from farmd.base.findings.catalogue import restoring
 from farmd.base.net.codec import from_json, to_json
 from farmd.base.phrases import duration, in_bytes, last_line_of
 from farmd.base.privacy import private
-from farmd.findings.catalogue import restoring
 from farmd.host import datafolders, shell, systemd
 from farmd.model.restore import RestoreJob, RestoreOutcome, RestoreTask
 

@@ -18,7 +18,7 @@ from typing import Any
 
 from farmd.base import programs
 from farmd.base.errors import reason
-from farmd.findings.catalogue.bgp import ROUTING_DAEMON_FAILED, ROUTING_DAEMON_UNREACHABLE
+from farmd.base.findings.catalogue.bgp import ROUTING_DAEMON_FAILED, ROUTING_DAEMON_UNREACHABLE
 from farmd.host import systemd
 from farmd.model.network.rules import Address
 

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import TypedDict
 
 from farmd.base.files.walk import names_below
-from farmd.findings.catalogue.system import FOLDERS_NOT_EXAMINED
+from farmd.base.findings.catalogue.system import FOLDERS_NOT_EXAMINED
 from farmd.host import systemd
 from farmd.host.datafolders import origin
 

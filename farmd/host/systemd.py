@@ -15,10 +15,7 @@ from glob import glob
 from pathlib import Path
 
 from farmd.base.errors import FarmError, KernelError, TimedOut, reason
-from farmd.base.lack import is_lack
-from farmd.base.privacy import private
-from farmd.base.programs import CommandEnd
-from farmd.findings.catalogue.system import (
+from farmd.base.findings.catalogue.system import (
     DROP_IN_NOT_DELETED,
     DROP_IN_UNWRITABLE,
     SYSTEMCTL_FAILED,
@@ -26,6 +23,9 @@ from farmd.findings.catalogue.system import (
     UNIT_FAILED,
     UNITS_NOT_ENABLED,
 )
+from farmd.base.lack import is_lack
+from farmd.base.privacy import private
+from farmd.base.programs import CommandEnd
 from farmd.host import cgroups, command, processes
 
 _BEGUN, _ACTIVE = "InactiveExitTimestampMonotonic", "ActiveEnterTimestampMonotonic"

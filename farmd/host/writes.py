@@ -31,8 +31,8 @@ from farmd.base import libc
 from farmd.base.errors import reason
 from farmd.base.files.handles import scoped
 from farmd.base.files.mount_table import MountTable
+from farmd.base.findings.catalogue.system import PROGRAM_FAILED
 from farmd.base.lack import may_be_gone
-from farmd.findings.catalogue.system import PROGRAM_FAILED
 from farmd.host import cgroups, command, systemd
 from farmd.host.datafolders import open_for_writing
 

@@ -11,9 +11,8 @@ from statistics import median
 from typing import Any
 
 from farmd.base.errors import TimedOut
+from farmd.base.findings.catalogue.balancing import GREEDY_CLIENT
 from farmd.config.farm.values import TIMINGS
-from farmd.diagnosis import diagnose
-from farmd.findings.catalogue.balancing import GREEDY_CLIENT
 from farmd.lab import netns, probe
 from farmd.lab.connections import Connections, Tally
 from farmd.lab.farm import FULL_WEIGHT, Farm, event_ns
@@ -29,6 +28,7 @@ from farmd.lab.pool_site import PoolSite
 from farmd.lab.probe import Prober
 from farmd.model.cluster.buckets import BUCKETS
 from farmd.model.runtime.events import EventType
+from farmd.status.diagnosis import diagnose
 
 CONNECTIONS = 200
 PROBES_PER_SECOND = 800
@@ -413,7 +413,7 @@ def _lease_left_ms(story: DemoRun, node: str) -> float:
     """Return the milliseconds left of the lease of `node`, read from the kernel's pinned map
     without asking the node.
     """
-    from farmd.filter.bitmaps import KernelBitmaps
+    from farmd.cluster.filter.bitmaps import KernelBitmaps
 
     with closing(KernelBitmaps(story.lab.plan.pins / node)) as kernel:
         return kernel.lease_left_ns() / 1e6

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address
 from typing import Any, TypeVar
 
-from farmd.findings.catalogue.lab import CONNECTIONS_UNANSWERED
+from farmd.base.findings.catalogue.lab import CONNECTIONS_UNANSWERED
 from farmd.lab.netns import in_namespace
 from farmd.lab.plan import SERVICE_PORTS, VIP, Host, LabPlan
 from farmd.model.network.rules import Address

@@ -13,8 +13,8 @@ from collections.abc import Callable, Iterator
 from types import FrameType
 from typing import Any
 
+from farmd.base.findings.catalogue.lab import DEMO_RUNNING
 from farmd.config.farm.values import AttachMode
-from farmd.findings.catalogue.lab import DEMO_RUNNING
 from farmd.lab import netns
 from farmd.lab.chapters import CHAPTERS, CONNECTIONS, DemoPromise, DemoRun
 from farmd.lab.connections import Connections

@@ -9,7 +9,7 @@ from datetime import datetime
 from pathlib import Path
 
 from farmd.base.errors import FarmError
-from farmd.findings.catalogue.lab import LAB_TIMED_OUT, NO_EVENT_YET
+from farmd.base.findings.catalogue.lab import LAB_TIMED_OUT, NO_EVENT_YET
 from farmd.lab.lab import Lab
 from farmd.model.answers import EventData, FarmStatus, GroupShare, ProblemData
 

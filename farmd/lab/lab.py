@@ -19,10 +19,7 @@ from ipaddress import ip_address
 from pathlib import Path
 
 from farmd.base.files.durable import replace_file
-from farmd.base.places import DEFAULT_SOCKET, LABS_DIR
-from farmd.client import Client
-from farmd.config.farm.values import AttachMode, Delivery, Profile
-from farmd.findings.catalogue.lab import (
+from farmd.base.findings.catalogue.lab import (
     HOST_WITHOUT_FARMD,
     HOST_WITHOUT_LINK,
     LAB_BUSY,
@@ -34,6 +31,9 @@ from farmd.findings.catalogue.lab import (
     LAB_WITHOUT_SERVERS,
     NO_SUCH_LAB,
 )
+from farmd.base.places import DEFAULT_SOCKET, LABS_DIR
+from farmd.client import Client
+from farmd.config.farm.values import AttachMode, Delivery, Profile
 from farmd.host.net import ethtool
 from farmd.lab import container_engines, edge, isolation, netns, network_managers, pool, render, router
 from farmd.lab.mirrors import forget_mirrors
@@ -400,8 +400,8 @@ class Lab:
             copy.result()
 
     def _write_files(self) -> None:
-        from farmd.joining import founding  # Slow to import, and only `up` needs it.
-        from farmd.revisions.files import ClusterFiles
+        from farmd.control.joining import founding  # Slow to import, and only `up` needs it.
+        from farmd.control.revisions.files import ClusterFiles
 
         keys = founding.new_keys(self.plan.name)
         for host in self.plan.members:
@@ -437,7 +437,16 @@ class Lab:
         if ProcessRole.DAEMON not in running:
             self._start_daemon(host, progress)
         if self.plan.console and ProcessRole.WEB not in running:
-            argv = [sys.executable, "-P", "-m", "farmd.web", "--folder", str(home), "--socket", str(home / "api.sock")]
+            argv = [
+                sys.executable,
+                "-P",
+                "-m",
+                "farmd.interfaces.web",
+                "--folder",
+                str(home),
+                "--socket",
+                str(home / "api.sock"),
+            ]
             netns.start_detached(host.namespace, argv, log=home / "web.log")
 
     def _start_daemon(self, host: Host, progress: Callable[[str], None]) -> None:

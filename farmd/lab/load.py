@@ -8,7 +8,7 @@ import signal
 import subprocess
 from dataclasses import dataclass
 
-from farmd.findings.catalogue.lab import NO_LOAD_REPORT
+from farmd.base.findings.catalogue.lab import NO_LOAD_REPORT
 from farmd.lab import netns
 from farmd.lab.plan import PORT_BY_CONNECTION, VIP, LabPlan
 

@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 from farmd.base import programs
-from farmd.findings.catalogue.lab import LAB_NOT_REMOVED
+from farmd.base.findings.catalogue.lab import LAB_NOT_REMOVED
 
 
 def forget_mirrors(lab: Path) -> None:

@@ -23,7 +23,7 @@ from typing import TypeVar
 
 from farmd.base import libc, programs
 from farmd.base.files.handles import scoped
-from farmd.findings.catalogue.lab import (
+from farmd.base.findings.catalogue.lab import (
     LAB_LACKS_TOOLS,
     LAB_NEEDS_ROOT,
     LAB_PROCESSES_HANG,
@@ -255,7 +255,7 @@ def _describe(pid: int) -> Process | None:
         part = ProcessRole.ENGINE
     elif "farmd.daemon" in text:
         part = ProcessRole.DAEMON
-    elif "farmd.web" in text:
+    elif "farmd.interfaces.web" in text:
         part = ProcessRole.WEB
     elif "farmd.lab.relay" in text:
         part = ProcessRole.RELAY

@@ -10,10 +10,7 @@ from functools import cached_property
 from ipaddress import IPv4Address, IPv4Interface, IPv6Address, IPv6Interface, ip_interface
 from pathlib import Path
 
-from farmd.base.places import LABS_DIR
-from farmd.config.farm.values import AttachMode, Delivery, Profile
-from farmd.config.stacks import ENGINES
-from farmd.findings.catalogue.lab import (
+from farmd.base.findings.catalogue.lab import (
     LAB_CLIENT_COUNT,
     LAB_CONTAINERS_UNFIT,
     LAB_DELIVERY_NOT_ROUTED,
@@ -26,6 +23,9 @@ from farmd.findings.catalogue.lab import (
     LAB_UNKNOWN_DEBIAN,
     NO_SUCH_LAB_HOST,
 )
+from farmd.base.places import LABS_DIR
+from farmd.config.farm.values import AttachMode, Delivery, Profile
+from farmd.config.stacks import ENGINES
 from farmd.model.network.rules import Address, Affinity
 
 VIP = IPv4Address("10.77.0.100")

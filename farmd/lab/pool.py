@@ -248,7 +248,7 @@ async def _read_request(reader: asyncio.StreamReader) -> _PoolRequest:
 
 def new_certificate(address: str) -> str:
     """Return a certificate for `address` and its key, in one PEM text."""
-    from farmd.joining import certificates  # Slow to import.
+    from farmd.control.joining import certificates  # Slow to import.
 
     return "".join(certificates.make_server(*certificates.make_authority("lab"), "lab", address))
 

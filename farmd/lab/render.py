@@ -8,8 +8,8 @@ from collections.abc import Iterable, Sequence
 from itertools import permutations
 from pathlib import Path
 
+from farmd.base.findings.catalogue.lab import HOST_IN_TWO_GROUPS
 from farmd.config.farm.values import HEALTH_PORT, Delivery, Profile
-from farmd.findings.catalogue.lab import HOST_IN_TWO_GROUPS
 from farmd.lab.plan import (
     FIRST_CLIENT_PORT,
     GATEWAY,

@@ -17,7 +17,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from farmd.base import programs
-from farmd.findings.catalogue.lab import LAB_DISK_NOT_BUILT
+from farmd.base.findings.catalogue.lab import LAB_DISK_NOT_BUILT
 from farmd.lab.network_managers import NETWORKD_UNITS, UDEV_UNITS
 from farmd.lab.plan import DEFAULT_DEBIAN, SUITES
 

@@ -20,7 +20,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from farmd.base.files.handles import scoped
-from farmd.findings.catalogue.lab import (
+from farmd.base.findings.catalogue.lab import (
     LAB_DISK_STILL_MOUNTED,
     LAB_SERVER_COMMAND_FAILED,
     LAB_SERVER_HANGS,

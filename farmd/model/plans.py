@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a change would do, and what a person has agreed to. `farmd.findings.consent` compares the two."""
+"""What a change would do, and what a person has agreed to. `farmd.base.findings.consent` compares the two."""
 
 from __future__ import annotations
 

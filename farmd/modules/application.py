@@ -11,18 +11,18 @@ from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.errors import FarmError, TimedOut, reason
+from farmd.base.findings.catalogue.files import WORKS_OUTSIDE_MIRROR
 from farmd.base.lack import is_lack
 from farmd.base.phrases import counted, said_of
 from farmd.config import libvirt_guests
 from farmd.config.module import store
 from farmd.config.module.folder import load_any
 from farmd.config.module.values import ModuleConfig, ModuleMode
-from farmd.findings.catalogue.files import WORKS_OUTSIDE_MIRROR
 from farmd.host import cgroups, datafolders, processes, shell, systemd
 from farmd.host.unit_groups import UnitGroups
 from farmd.modules import catalogue
 from farmd.modules.decisions import worker_checks
-from farmd.modules.kinds import workload_of
+from farmd.modules.kinds.choosing import workload_of
 from farmd.modules.machine import RUNNING, ScriptCall, Transition, WaitReason
 from farmd.modules.ocf.application import ApplicationAgents
 from farmd.modules.scripts import ScriptRunner

@@ -3,9 +3,9 @@
 
 from __future__ import annotations
 
-from farmd.checks.kinds import poll_once
-from farmd.checks.probe import CheckContext, CheckFailed
 from farmd.config.module.values import CheckKind, CheckPhase, ModuleCheck, ModuleConfig
+from farmd.modules.checks.kinds import poll_once
+from farmd.modules.checks.probe import CheckContext, CheckFailed
 
 
 def vip_check(module: ModuleConfig) -> ModuleCheck | None:

@@ -21,18 +21,7 @@ from pathlib import Path
 from typing import Any
 
 from farmd.base.files.owners import user_id
-from farmd.base.phrases import listed
-from farmd.checks.dns import DnsCheck
-from farmd.checks.http import HttpCheck
-from farmd.checks.probe import CheckFailed
-from farmd.checks.tcp import TlsCheck
-from farmd.config.edit import Set, edit
-from farmd.config.farm.values import THIS_NODE
-from farmd.config.mirror.reader import overlap
-from farmd.config.module.reach import parse_allowed
-from farmd.config.module.values import MIRROR_PORT, TLS, ModuleMode
-from farmd.config.toml_text import read_text, tables
-from farmd.findings.catalogue.files import (
+from farmd.base.findings.catalogue.files import (
     DATA_NOT_CERTAIN,
     DATA_NOT_FOUND,
     IMAGE_MISSING,
@@ -47,13 +36,24 @@ from farmd.findings.catalogue.files import (
     UNIT_NOT_INSTALLED,
     UNIT_NOT_RUNNING,
 )
-from farmd.findings.catalogue.reach import REDIS_WITHOUT_PASSWORD
+from farmd.base.findings.catalogue.reach import REDIS_WITHOUT_PASSWORD
+from farmd.base.phrases import listed
+from farmd.config.edit import Set, edit
+from farmd.config.farm.values import THIS_NODE
+from farmd.config.mirror.reader import overlap
+from farmd.config.module.reach import parse_allowed
+from farmd.config.module.values import MIRROR_PORT, TLS, ModuleMode
+from farmd.config.toml_text import read_text, tables
 from farmd.host import datafolders, package_files, processes, settings_files, systemd
 from farmd.host.cgroups import group_of, paths_by_id
 from farmd.host.net.listeners import Listener, listeners
 from farmd.model.module_options import ReadyOptions
 from farmd.model.network.rules import Address, Protocol, at_port
 from farmd.modules import discovery, name_servers, widening
+from farmd.modules.checks.dns import DnsCheck
+from farmd.modules.checks.http import HttpCheck
+from farmd.modules.checks.probe import CheckFailed
+from farmd.modules.checks.tcp import TlsCheck
 
 _FOLDER = Path(__file__).parent / "ready"
 _POLL_S = 2.0

@@ -10,17 +10,17 @@ from functools import partial
 from urllib.parse import urlsplit
 
 from farmd.base.privacy import private
-from farmd.checks.kinds import build, subject_of
-from farmd.checks.looping import LoopingScript
-from farmd.checks.percentage import PercentageCheck
-from farmd.checks.probe import BrokenCheck, CheckContext, CheckSymptom
-from farmd.checks.watch import CheckWatch, PollPace, WasHeld, never_held
 from farmd.config.module.review import build_fault
 from farmd.config.module.values import CheckKind, CheckPhase, ModuleAction, ModuleCheck, ModuleConfig, ModuleMode
 from farmd.host.cgroups import ControlGroup
 from farmd.model.runtime.resources import ResourceState
+from farmd.modules.checks.kinds import build, subject_of
+from farmd.modules.checks.looping import LoopingScript
+from farmd.modules.checks.percentage import PercentageCheck
+from farmd.modules.checks.probe import BrokenCheck, CheckContext, CheckSymptom
+from farmd.modules.checks.watch import CheckWatch, PollPace, WasHeld, never_held
 from farmd.modules.decisions import ANSWERS, worker_checks
-from farmd.modules.kinds import workload_of
+from farmd.modules.kinds.choosing import workload_of
 from farmd.modules.machine import ModuleMachine, ModuleState
 from farmd.modules.ocf.calls import OcfCalls
 from farmd.modules.outside import DaemonCalls

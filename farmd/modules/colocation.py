@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from farmd.base.findings.catalogue.colocation import MODULES_APART
+from farmd.base.findings.finding import Finding
 from farmd.config.module.values import CheckKind, ModuleAction, ModuleConfig
-from farmd.findings.catalogue.colocation import MODULES_APART
-from farmd.findings.finding import Finding
 
 MOVES_AFTER_S = 2.0
 """In a failover or a drain both modules move, and the follower may arrive first. It must not turn back at once."""

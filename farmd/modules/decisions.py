@@ -6,12 +6,12 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
-from farmd.apps import layout
 from farmd.config.app.values import WEB
 from farmd.config.module.check_kinds import CHECK_SYNTAX
 from farmd.config.module.failover_rules import Comparison, Expression, FailoverRule, matches, parse_rules, resources_of
 from farmd.config.module.values import CheckKind, ModuleAction, ModuleCheck, ModuleConfig, service_checks
 from farmd.model.runtime.resources import ResourceState
+from farmd.modules.apps import layout
 
 Resources = Mapping[str, ResourceState]
 """`class.id` -> state."""

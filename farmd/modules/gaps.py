@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Follows why each module of this node does not serve, and since when. Pure.
 
-`farmd.diagnosis.planned` tells by that a start or a planned move from an outage.
+`farmd.status.diagnosis.planned` tells by that a start or a planned move from an outage.
 """
 
 from __future__ import annotations

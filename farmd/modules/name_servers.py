@@ -5,11 +5,11 @@ from __future__ import annotations
 
 from ipaddress import IPv4Address
 
-from farmd.checks.dns import answering_address
-from farmd.findings.catalogue.name_servers import ANSWERS_FROM_OTHER_ADDRESS, NOT_AT_VIP
+from farmd.base.findings.catalogue.name_servers import ANSWERS_FROM_OTHER_ADDRESS, NOT_AT_VIP
 from farmd.host.net.addresses import interface_of
 from farmd.host.net.listeners import listeners
 from farmd.model.network.rules import Address, Protocol
+from farmd.modules.checks.dns import answering_address
 
 _PORT = 53
 _LIKE_A_VIP = IPv4Address("127.0.0.2")

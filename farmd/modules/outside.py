@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
 
-from farmd.checks.sharing import SharedCommands
 from farmd.config.module.values import OtherModule
+from farmd.modules.checks.sharing import SharedCommands
 
 
 class EmitAbout(Protocol):

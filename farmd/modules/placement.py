@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from farmd.findings.finding import Finding
+from farmd.base.findings.finding import Finding
 from farmd.modules.colocation import Colocation
 from farmd.modules.machine import ModuleState, Readiness, WaitReason
 from farmd.modules.shortage import Shortage

@@ -16,10 +16,10 @@ from farmd.base.errors import reason
 from farmd.base.net import tls
 from farmd.base.net.http_client import HttpAnswer, HttpLine
 from farmd.base.phrases import listed, some_of
-from farmd.checks.probe import CheckFailed
-from farmd.checks.tcp import connect
 from farmd.config.webserver.outline import SiteListener, VirtualHost
 from farmd.model.network.rules import Address, at_port
+from farmd.modules.checks.probe import CheckFailed
+from farmd.modules.checks.tcp import connect
 
 _MOST_CHECKS = 10
 """Each check has the server make a page every few seconds."""

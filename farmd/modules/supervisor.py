@@ -17,14 +17,13 @@ from pathlib import Path
 
 from farmd.base.clock import utc_text
 from farmd.base.errors import FarmError, Refused
+from farmd.base.findings.catalogue.operations import CHECKS_DO_NOT_ACT, STOPPED_MODULE_NOT_RESTARTED
+from farmd.base.findings.catalogue.retries import MODULE_ON_TRIAL
+from farmd.base.findings.finding import Finding
 from farmd.base.lack import is_lack
 from farmd.base.phrases import state_word
 from farmd.base.waiting import is_set_within
-from farmd.checks.probe import CheckSymptom
 from farmd.config.module.values import BootPolicy, CheckKind, ModuleAction, ModuleConfig, ModuleMode
-from farmd.findings.catalogue.operations import CHECKS_DO_NOT_ACT, STOPPED_MODULE_NOT_RESTARTED
-from farmd.findings.catalogue.retries import MODULE_ON_TRIAL
-from farmd.findings.finding import Finding
 from farmd.host.cgroups import ControlGroup
 from farmd.model.libvirt_needs import GUEST_CHECK
 from farmd.model.runtime.events import ModuleEventType
@@ -32,8 +31,9 @@ from farmd.model.runtime.resources import ResourceState
 from farmd.modules import memory
 from farmd.modules.application import ApplicationRunner
 from farmd.modules.checking import ModuleChecks
+from farmd.modules.checks.probe import CheckSymptom
 from farmd.modules.decisions import Due, decide, failover_rules, is_about_answers, services_to_restart
-from farmd.modules.kinds import workload_of
+from farmd.modules.kinds.choosing import workload_of
 from farmd.modules.loops import LoopCounter
 from farmd.modules.machine import (
     RUNNING,

@@ -9,9 +9,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 from ipaddress import ip_address
 
+from farmd.base.findings.catalogue.reach import ALLOW_FROM_UNFIT
 from farmd.config.edit import values_of
 from farmd.config.module.reach import with_allow_from
-from farmd.findings.catalogue.reach import ALLOW_FROM_UNFIT
 from farmd.host.net import addresses
 from farmd.host.net.routes import first_hop
 from farmd.model.answers import PlanData

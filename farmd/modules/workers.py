@@ -11,15 +11,15 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from math import ceil, inf
 
-from farmd.apps import layout
 from farmd.base.errors import FarmError, reason
+from farmd.base.findings.catalogue.retries import WORKER_FAILS
+from farmd.base.findings.finding import Finding
 from farmd.base.phrases import said_of
 from farmd.base.waiting import is_set_within
 from farmd.config.module.values import ModuleCheck, ModuleConfig
-from farmd.findings.catalogue.retries import WORKER_FAILS
-from farmd.findings.finding import Finding
 from farmd.host import systemd
 from farmd.model.runtime.resources import ResourceState
+from farmd.modules.apps import layout
 from farmd.modules.checking import ModuleChecks
 from farmd.modules.outside import EmitWithCause
 from farmd.modules.retries import GrowingGap, RetryStreak, rest_s

@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import TypeVar
 
 from farmd.base.errors import BadRequest, PeerError, reason_and_file
+from farmd.base.findings.catalogue.registers import CREDENTIALS_NOT_INCLUDED
 from farmd.config.store_url import check_place
 from farmd.config.text_file import decode_anyhow
-from farmd.findings.catalogue.registers import CREDENTIALS_NOT_INCLUDED
 from farmd.registers.store import RegisterStore, StoredValue, no_answer, parse_credentials, read_credentials
 
 T = TypeVar("T")

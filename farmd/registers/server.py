@@ -22,15 +22,15 @@ from functools import partial
 from pathlib import Path
 
 from farmd.base.errors import FarmError, reason, reason_and_file
+from farmd.base.findings.catalogue.agent import KEYS_NOT_FOR_WITNESS, WITNESS_KEYS_UNUSABLE
+from farmd.base.findings.catalogue.registers import VOTE_FAILED, VOTER_DISK_FAILED
 from farmd.base.net.accepting import BACKLOG, Acceptor
 from farmd.base.net.rpc_format import Message, answer_line
 from farmd.base.net.segments import use_small_segments
 from farmd.base.service_manager import feed_watchdog
-from farmd.channel.keys import WITNESS, Keys, check_name, node_name
+from farmd.cluster.node_tls.keys import WITNESS, Keys, check_name, node_name
 from farmd.config.farm.values import MOST_SLACK
 from farmd.config.mirror.reader import parse_host_port
-from farmd.findings.catalogue.agent import KEYS_NOT_FOR_WITNESS, WITNESS_KEYS_UNUSABLE
-from farmd.findings.catalogue.registers import VOTE_FAILED, VOTER_DISK_FAILED
 from farmd.model.mirror.arbiter import decode_register
 from farmd.registers.voter import CAN_VOTE, VoterAsk
 from farmd.registers.voter_disk import ALONE, VoterDisk

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Protocol
 
 from farmd.base.errors import FarmError, reason
+from farmd.base.findings.catalogue.registers import CREDENTIALS_MALFORMED, STORE_SILENT
 from farmd.config.text_file import decode_anyhow
-from farmd.findings.catalogue.registers import CREDENTIALS_MALFORMED, STORE_SILENT
 
 ANSWER_S = 2.0
 """After this many seconds without an answer a store counts as unreachable. It may still carry out the request."""

@@ -15,13 +15,13 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 from farmd.base.errors import FarmError, reason
-from farmd.base.net.rpc_format import Message, answer_or_error, request_line
-from farmd.findings.catalogue.registers import (
+from farmd.base.findings.catalogue.registers import (
     NO_MAJORITY_ANSWERS,
     REGISTER_CONTENDED,
     WITNESS_HAS_OTHER_KEYS,
     WITNESS_SILENT,
 )
+from farmd.base.net.rpc_format import Message, answer_or_error, request_line
 from farmd.model.cluster.nodes import NodeId
 from farmd.registers.copying import CopyRegisters
 from farmd.registers.majority import Change

@@ -16,7 +16,7 @@ Suggests: python3-bcc, e2fsprogs, syncthing
 
 %global __os_install_post %{nil}
 %global _build_id_links none
-# farmd/install/rpm.py packs an installed farmd in the same way, to go back to it.
+# farmd/control/install/rpm.py packs an installed farmd in the same way, to go back to it.
 %global _binary_payload w6.gzdio
 
 %description

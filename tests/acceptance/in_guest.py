@@ -52,14 +52,14 @@ port = 80
 """
 METER = """
 import pathlib
-from farmd.filter.meter import TrafficMeter
+from farmd.cluster.filter.meter import TrafficMeter
 total = TrafficMeter(pathlib.Path("/sys/fs/bpf/farmd")).totals([1])[1]
 print("client, in the meter:", "answered" if total.connections and any(total.answers) else total)
 """
 # The fence alone, as with `delivery = "external"`. It has no lease, so the application must fall silent.
 FENCE = """
 import os, pathlib, socket
-from farmd.filter import fence, lone_fence, waiting
+from farmd.cluster.filter import fence, lone_fence, waiting
 pins = pathlib.Path("/sys/fs/bpf/alone")
 alone = lone_fence.LoneFence(pins, [socket.if_nametoindex("eth0")])
 alone.fence_applications(fence.LocalPrograms(frozenset([os.stat("/sys/fs/cgroup/application").st_ino])))

@@ -10,8 +10,8 @@ from pathlib import Path
 from rich.console import Console
 from rich.terminal_theme import TerminalTheme
 
-from farmd.cli.top.polling import TopPoller
-from farmd.cli.top.screen import TopChoices, as_text, screen_lines
+from farmd.interfaces.cli.top.polling import TopPoller
+from farmd.interfaces.cli.top.screen import TopChoices, as_text, screen_lines
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.plan import LabPlan

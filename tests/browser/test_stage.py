@@ -11,10 +11,10 @@ import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, Page, expect
 
-from farmd.joining import certificates
-from tests.unit.console.browsing import PASSWORD, Site
-from tests.unit.console.stage import RunningStage, Stage
+from farmd.control.joining import certificates
 from tests.unit.fake_farmd import member
+from tests.unit.interfaces.console.browsing import PASSWORD, Site
+from tests.unit.interfaces.console.stage import RunningStage, Stage
 
 
 def sign_in(page: Page, port: int, name: str) -> None:
@@ -219,7 +219,7 @@ def test_an_open_page_goes_on_at_another_server(
     site.cluster.said["node1"]["members"][1]["address"] = "127.0.0.1"
     with RunningStage(site) as stage:
         first, second = stage.open(), stage.open(tls=tls)
-        monkeypatch.setattr("farmd.console.renderer.PORT", second)
+        monkeypatch.setattr("farmd.interfaces.console.renderer.PORT", second)
         context = chromium.new_context(ignore_https_errors=True)
         page = context.new_page()
         sign_in(page, first, "monitor")

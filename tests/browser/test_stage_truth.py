@@ -9,13 +9,13 @@ import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect
 
-from farmd.access import accounts
-from farmd.joining import certificates
+from farmd.control.access import accounts
+from farmd.control.joining import certificates
 from farmd.model.runtime.callers import AccessRole
 from tests.support.web.openid import provider
 from tests.support.web.sessions import admits, cookie_of, sign_out, ticket_path
-from tests.unit.console.browsing import PASSWORD
-from tests.unit.console.stage import RunningStage, Stage
+from tests.unit.interfaces.console.browsing import PASSWORD
+from tests.unit.interfaces.console.stage import RunningStage, Stage
 
 TYPED = "# ours\n# <b>half an hour of work</b> ü\n"
 

@@ -17,7 +17,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from farmd.base.errors import FarmError
-from farmd.trees.checksum import ChecksumRun, Difference, Options, PassMode, PassProgress, Reads
+from farmd.files.copying.checksum import ChecksumRun, Difference, Options, PassMode, PassProgress, Reads
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,7 +14,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from farmd.base.errors import FarmError
-from farmd.trees.checksum import ChecksumRun, Options, PassMode
+from farmd.files.copying.checksum import ChecksumRun, Options, PassMode
 from tests.checksum.command import Outcome
 
 LONG = bool(os.environ.get("FARMD_CHECKSUM_LONG"))

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.trees.checksum import DifferenceKind, Options
+from farmd.files.copying.checksum import DifferenceKind, Options
 from tests.checksum.rig import FRAME_ENTRIES, before_frame, proxied, run, run_over
 
 pytestmark = pytest.mark.root

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import FarmError
-from farmd.trees.checksum import ChecksumRun, Options, PassMode, Reads
+from farmd.files.copying.checksum import ChecksumRun, Options, PassMode, Reads
 from tests.checksum.rig import empty_pair, run
 from tests.checksum.trees import Maker
 

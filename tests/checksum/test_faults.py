@@ -16,8 +16,8 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import FarmError, PeerError
-from farmd.findings.catalogue.resync import OtherEndFailed
-from farmd.trees.checksum import ChecksumRun, Options, PassMode
+from farmd.base.findings.catalogue.resync import OtherEndFailed
+from farmd.files.copying.checksum import ChecksumRun, Options, PassMode
 from tests.checksum.rig import LONG, disk, meanwhile, proxied, run, run_over, tmpfs
 from tests.checksum.trees import Maker, differences
 

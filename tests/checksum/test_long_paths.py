@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import FarmError
-from farmd.trees.checksum import DifferenceKind, Options, PassMode
+from farmd.files.copying.checksum import DifferenceKind, Options, PassMode
 from tests.checksum.rig import run
 from tests.support.checksum.long_paths import (
     DEEPEST,

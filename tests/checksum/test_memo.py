@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.trees.checksum import DifferenceKind, Options, PassMode, Reads
+from farmd.files.copying.checksum import DifferenceKind, Options, PassMode, Reads
 from tests.checksum.command import Outcome
 from tests.checksum.rig import (
     FRAME_ENTRIES,

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import FarmError
+from farmd.files.copying.checksum import Difference, DifferenceKind, Options, PassMode
 from farmd.mirror.resync.recheck import paths_to_recheck
-from farmd.trees.checksum import Difference, DifferenceKind, Options, PassMode
 from tests.checksum.command import Outcome
 from tests.checksum.rig import LONG, run, verify
 from tests.checksum.trees import Maker, differences

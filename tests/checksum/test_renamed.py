@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.trees.checksum import Options, PassMode, Reads
+from farmd.files.copying.checksum import Options, PassMode, Reads
 from tests.checksum.rig import run
 
 pytestmark = pytest.mark.root

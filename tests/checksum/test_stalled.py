@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.trees.checksum import ChecksumRun, Options, PassMode, PassProgress
+from farmd.files.copying.checksum import ChecksumRun, Options, PassMode, PassProgress
 from tests.checksum.rig import disk, proxied, run
 from tests.checksum.trees import differences
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import BadRequest
-from farmd.trees.checksum import Options, PassMode, Reads
+from farmd.files.copying.checksum import Options, PassMode, Reads
 from tests.checksum.rig import LONG, run, verify
 from tests.checksum.trees import Maker, differences
 

@@ -4,8 +4,8 @@
 from contextlib import closing
 from dataclasses import replace
 
-from farmd.filter.control import Filter
-from farmd.filter.proof import Proofs
+from farmd.cluster.filter.control import Filter
+from farmd.cluster.filter.proof import Proofs
 from farmd.host.net import ethtool, interfaces
 from tests.packet.rig import CLIENT4, KEY, NODE4, VIP4, Rig
 from tests.support.packet.guests import connection, is_served, talks

@@ -5,8 +5,8 @@ from __future__ import annotations
 
 import socket
 
-from farmd.filter import ingress
-from farmd.filter.kernel import xdp_presence
+from farmd.cluster.filter import ingress
+from farmd.cluster.filter.kernel import xdp_presence
 from farmd.lab import netns
 from farmd.lab.farm import Farm
 

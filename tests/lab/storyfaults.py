@@ -27,8 +27,8 @@ from farmd.lab.lab import Lab
 from farmd.lab.netns import ProcessRole
 from farmd.lab.plan import VIP, LabPlan
 from farmd.model.storydata import StoryData
-from farmd.stories.book import FIRST_MS
-from farmd.stories.moments import utc_ms
+from farmd.status.stories.book import FIRST_MS
+from farmd.status.stories.moments import utc_ms
 from tests.lab.application import PORT, LabModule
 
 NODE = "node2"

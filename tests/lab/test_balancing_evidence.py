@@ -115,7 +115,15 @@ def test_a_favicon_does_not_hide_that_all_pages_fail_under_tls(site):
     farm = site.farm
 
     def verdict():
-        command = [sys.executable, "-m", "farmd.cli", "--socket", str(farm.lab.api("node1").path), "status", "--check"]
+        command = [
+            sys.executable,
+            "-m",
+            "farmd.interfaces.cli",
+            "--socket",
+            str(farm.lab.api("node1").path),
+            "status",
+            "--check",
+        ]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         return done.returncode and "server errors" in done.stdout
 

@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.root, pytest.mark.lab, pytest.mark.long]
 
 LAN_CLIENT = "10.77.0.201"
 BOT, NEIGHBOUR, VISITOR = STRANGERS = ("203.0.113.7", "203.0.113.8", "198.51.100.9")
-ACTION = (ROOT / "farmd/install/conf/fail2ban.conf").read_text()
+ACTION = (ROOT / "farmd/control/install/conf/fail2ban.conf").read_text()
 COPIED_ACTION = """
 [Definition]
 actionflush = true

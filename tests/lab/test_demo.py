@@ -19,7 +19,7 @@ from tests.promises import never
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
-DEMO = [sys.executable, "-m", "farmd.cli", "lab", "demo"]
+DEMO = [sys.executable, "-m", "farmd.interfaces.cli", "lab", "demo"]
 
 
 @pytest.mark.real_time

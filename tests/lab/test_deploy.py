@@ -11,14 +11,14 @@ from contextlib import contextmanager
 import pytest
 
 from farmd.client import Client
+from farmd.control.operations import deploy as operation
+from farmd.control.operations.clients import Clients
+from farmd.control.operations.progress import run
+from farmd.control.operations.record import OperationLog
 from farmd.lab import netns
 from farmd.lab.crowd import Crowd, VisitPattern, add_addresses
 from farmd.lab.plan import VIP
 from farmd.model.rolling import ReleaseOrder
-from farmd.operations import deploy as operation
-from farmd.operations.clients import Clients
-from farmd.operations.progress import run
-from farmd.operations.record import OperationLog
 from tests.support.lab.sync import NODES, codes, farmctl, home, must
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
@@ -257,7 +257,14 @@ def a_node_is_cut_off_in_its_turn(farm, build):
 
 def farmctl_is_killed(farm, build):
     (build / "broken").touch()
-    command = [sys.executable, "-m", "farmd.cli", "--socket", str(farm.lab.api("node1").path), *deploy(farm, build)]
+    command = [
+        sys.executable,
+        "-m",
+        "farmd.interfaces.cli",
+        "--socket",
+        str(farm.lab.api("node1").path),
+        *deploy(farm, build),
+    ]
     with nobody_fails(farm):
         with subprocess.Popen(command) as process:
             farm.wait("node2 has switched", (home(farm, "node2") / "www/shop/broken").exists)

@@ -29,7 +29,7 @@ Findings = dict[str, list[dict[str, str]]]
 def command(lab: Lab, node: str, *arguments: str) -> list[str]:
     config = lab.plan.home(lab.plan.host(node)) / "farm.toml"
     return lab.command(
-        node, [sys.executable, "-m", "farmd.cli", "doctor", "--json", "--config", str(config), *arguments]
+        node, [sys.executable, "-m", "farmd.interfaces.cli", "doctor", "--json", "--config", str(config), *arguments]
     )
 
 
@@ -278,7 +278,7 @@ def foreign_program(folder: Path) -> Path:
 def test_a_broken_farm_toml_is_told_as_check_config_tells_it(tmp_path: Path) -> None:
     (tmp_path / "farm.toml").write_text("[farm]\n")
     done: Any = subprocess.run(
-        [sys.executable, "-m", "farmd.cli", "doctor", "--config", str(tmp_path / "farm.toml")],
+        [sys.executable, "-m", "farmd.interfaces.cli", "doctor", "--config", str(tmp_path / "farm.toml")],
         capture_output=True,
         text=True,
         check=False,

@@ -15,10 +15,10 @@ from select import select
 import pytest
 
 from farmd.base.errors import FarmError, Refused
-from farmd.cli.cluster.drain import drain
-from farmd.cli.session import Session
 from farmd.client import Client
 from farmd.host.net import sockets
+from farmd.interfaces.cli.cluster.drain import drain
+from farmd.interfaces.cli.session import Session
 from farmd.lab import netns
 from farmd.lab.connections import Connections
 from farmd.lab.farm import Farm

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
+from farmd.cluster.filter.kernel import xdp_presence
 from farmd.config.farm.values import Delivery
-from farmd.filter.kernel import xdp_presence
 from farmd.host.cgroups import ControlGroup
 from farmd.host.net import interfaces
 from farmd.lab import netns

@@ -15,10 +15,10 @@ from functools import partial
 import pytest
 
 from farmd.cluster.engine.unattended import HANG_S
+from farmd.cluster.filter import tables
+from farmd.cluster.filter.generations import Generations
 from farmd.config.farm import reader
 from farmd.config.farm.values import Delivery, Profile
-from farmd.filter import tables
-from farmd.filter.generations import Generations
 from farmd.host.net import interfaces
 from farmd.lab import netns, render
 from farmd.lab.connections import Connections
@@ -304,7 +304,7 @@ def test_a_dead_service_is_the_first_problem(make_farm: MakeFarm) -> None:
     assert wait_first_problem(farm, "node1", "nothing listens on web4-80, ")["severity"] == "error"
     api = farm.lab.plan.home(node) / "api.sock"
     shown = subprocess.run(
-        [sys.executable, "-m", "farmd.cli", "--socket", str(api), "status", "--check"],
+        [sys.executable, "-m", "farmd.interfaces.cli", "--socket", str(api), "status", "--check"],
         capture_output=True,
         text=True,
         check=False,

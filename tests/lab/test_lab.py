@@ -16,8 +16,8 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import FarmError, KernelError, NotFound, NotPermitted, Refused
-from farmd.cli.main import run
 from farmd.config.mirror.reader import Directory, MirrorConfig, save
+from farmd.interfaces.cli.main import run
 from farmd.lab import netns
 from farmd.lab.demo import remains
 from farmd.lab.farm import Farm

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from farmd.findings.catalogue.operations import NODE_NOT_LOST
+from farmd.base.findings.catalogue.operations import NODE_NOT_LOST
 from tests.lab.builds import ROOT, previous_release, started_from, upgrade
 from tests.support.lab.sync import NODES, codes, farmctl, home, must
 
@@ -30,7 +30,7 @@ def begin():
     processes = []
 
     def begin(farm, node, *words):
-        command = [sys.executable, "-m", "farmd.cli", "--socket", str(farm.lab.api(node).path), *words]
+        command = [sys.executable, "-m", "farmd.interfaces.cli", "--socket", str(farm.lab.api(node).path), *words]
         streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.DEVNULL, "stderr": subprocess.PIPE}
         # A shell's background job ignores SIGINT, and its children would inherit that.
         reset = lambda: signal.signal(signal.SIGINT, signal.SIG_DFL)  # noqa: E731

@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import Refused
+from farmd.base.findings.catalogue.member_commands import LAST_NODE
 from farmd.config.farm.values import Delivery
-from farmd.diagnosis import diagnose
-from farmd.findings.catalogue.member_commands import LAST_NODE
 from farmd.lab import netns
 from farmd.lab.plan import PORT_BY_ADDRESS, Routing
+from farmd.status.diagnosis import diagnose
 from tests.lab.conftest import MakeFarm
 from tests.lab.floating import NODES, described_on_failure, owner, wait_owner
 from tests.lab.traffic import curl

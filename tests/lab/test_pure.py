@@ -8,15 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from farmd.config.farm import reader
-from farmd.config.farm.values import Profile
-from farmd.findings.catalogue.lab import (
+from farmd.base.findings.catalogue.lab import (
     HOST_IN_TWO_GROUPS,
     LAB_PLAN_INVALID,
     LAB_UNKNOWN_DEBIAN,
     NO_LOAD_REPORT,
     NO_SUCH_LAB_HOST,
 )
+from farmd.config.farm import reader
+from farmd.config.farm.values import Profile
 from farmd.lab import packets, render
 from farmd.lab.chapters import DemoPromise
 from farmd.lab.demo import summary

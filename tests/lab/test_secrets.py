@@ -20,11 +20,11 @@ from urllib.parse import quote
 import pytest
 
 from farmd.base.errors import FarmError, TimedOut
+from farmd.base.findings.catalogue.accounts import TOKEN_ONLY_DEPLOYS
 from farmd.base.privacy import HIDDEN
 from farmd.client import Client
-from farmd.console.pages import PAGES
-from farmd.console.visit import COOKIE
-from farmd.findings.catalogue.accounts import TOKEN_ONLY_DEPLOYS
+from farmd.interfaces.console.pages import PAGES
+from farmd.interfaces.console.visit import COOKIE
 from farmd.lab import netns
 from farmd.lab.plan import VIP
 from tests.lab.reloads import file_of, rewrite

@@ -17,7 +17,7 @@ from tests.lab.conftest import MakeFarm
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
-UNITS = Path(__file__).parents[2] / "farmd/install/units"
+UNITS = Path(__file__).parents[2] / "farmd/control/install/units"
 NODE = "node3"
 
 

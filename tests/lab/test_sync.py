@@ -128,7 +128,7 @@ def at_a_terminal(farm: Farm, typed: str, *words: str) -> subprocess.CompletedPr
     keyboard, terminal = pty.openpty()
     try:
         os.write(keyboard, typed.encode())
-        command = [sys.executable, "-m", "farmd.cli", "--socket", str(farm.lab.api("node1").path), *words]
+        command = [sys.executable, "-m", "farmd.interfaces.cli", "--socket", str(farm.lab.api("node1").path), *words]
         return subprocess.run(command, stdin=terminal, capture_output=True, text=True, timeout=300, check=False)
     finally:
         os.close(keyboard)

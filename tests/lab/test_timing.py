@@ -10,7 +10,7 @@ import time
 import pytest
 
 from farmd.config.farm import reader
-from farmd.doctor import timing
+from farmd.interfaces.doctor import timing
 from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.netns import ProcessRole

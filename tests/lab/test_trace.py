@@ -64,7 +64,7 @@ def traces(farm: Farm, *nodes: str, options: tuple[str, ...] = (), seconds: int 
         argv = [
             sys.executable,
             "-m",
-            "farmd.cli",
+            "farmd.interfaces.cli",
             "debug",
             "trace",
             "--json",
@@ -292,7 +292,7 @@ def test_without_bcc_the_command_says_what_to_install(calm_farm: Farm, tmp_path:
     home = calm_farm.lab.plan.home(calm_farm.lab.plan.host("node1"))
     code = (
         "import sys, pathlib\n"
-        "from farmd.trace import loader, __main__\n"
+        "from farmd.cluster.trace import loader, __main__\n"
         f"loader.load_bcc.__defaults__ = ((pathlib.Path({str(tmp_path)!r}),),)\n"
         "sys.path = [place for place in sys.path if 'dist-packages' not in place]\n"
         f"sys.exit(__main__.main(['--config', {str(home / 'farm.toml')!r}]))"
@@ -309,7 +309,7 @@ def test_without_a_filter_it_says_to_start_farmd(tmp_path: Path, calm_farm: Farm
     home = calm_farm.lab.plan.home(calm_farm.lab.plan.host("node1"))
     text = (home / "farm.toml").read_text().replace('/node1"', '/absent"', 3)
     (tmp_path / "farm.toml").write_text(text)
-    argv = [sys.executable, "-m", "farmd.cli", "debug", "trace", "--config", str(tmp_path / "farm.toml")]
+    argv = [sys.executable, "-m", "farmd.interfaces.cli", "debug", "trace", "--config", str(tmp_path / "farm.toml")]
     done = calm_farm.lab.exec("node1", argv)
 
     assert done.returncode == 1

@@ -154,7 +154,7 @@ def test_a_foreign_program_is_named_with_the_way_out(make_farm: MakeFarm, tmp_pa
     assert f"somebody_elses (id {number})" in refused.stdout + refused.stderr
     assert way_out in refused.stdout + refused.stderr
     assert str(VIP) not in farm.lab.exec("node1", ["ip", "address", "show", "lo"]).stdout
-    doctor = farm.lab.exec("node1", [sys.executable, "-m", "farmd.cli", "doctor", "--json", *settings])
+    doctor = farm.lab.exec("node1", [sys.executable, "-m", "farmd.interfaces.cli", "doctor", "--json", *settings])
     (finding,) = [one for one in json.loads(doctor.stdout)["data"]["findings"] if one["check"] == "foreign-xdp"]
     assert finding["level"] == "fail"
     assert f"somebody_elses (id {number}," in finding["text"]

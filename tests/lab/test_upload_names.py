@@ -12,12 +12,12 @@ from pathlib import Path
 
 import pytest
 
+from farmd.base.files.upload_names import NameFault
+from farmd.base.findings.catalogue.upload_folders import UPLOAD_FILES_FAIL, UPLOAD_NAMES_UNSENT, UPLOADS_CONFLICT
 from farmd.config.upload_folders import UploadFolder
-from farmd.findings.catalogue.upload_folders import UPLOAD_FILES_FAIL, UPLOAD_NAMES_UNSENT, UPLOADS_CONFLICT
-from farmd.uploads import review
-from farmd.uploads.kept import MOST_VERSIONS
-from farmd.uploads.names import NameFault
-from farmd.uploads.records import AgentState
+from farmd.files.upload_folders import review
+from farmd.files.upload_folders.kept import MOST_VERSIONS
+from farmd.files.upload_folders.records import AgentState
 from tests.support.upload_agents import UploadNode, connect, wait
 
 pytestmark = [pytest.mark.root, pytest.mark.long]

@@ -61,40 +61,46 @@ SUBJECTS = {
     "farmd/config/keepalived": "lab/keepalived servers/keepalived",
     "farmd/config/mirror": f"{_DATABASES} mirror/* released/*",
     "farmd/config/safekit": "servers/safekit",
-    "farmd/diagnosis": f"{_DIAGNOSIS} browser/stage lab/balancing lab/host",
-    "farmd/findings": f"{_DIAGNOSIS} browser/stage lab/balancing lab/host",
+    "farmd/status/diagnosis": f"{_DIAGNOSIS} browser/stage lab/balancing lab/host",
+    "farmd/base/findings": f"{_DIAGNOSIS} browser/stage lab/balancing lab/host",
     "farmd/lab": "lab/* servers/power servers/cluster servers/reference_site browser/ways metrics/*",
     # The farm.
     "ebpf": f"{_PACKETS} lab/trace servers/compose servers/libvirt*",
     "cext": f"{_PACKETS} mirror/* checksum/* lab/sync",
     "cext/mirror": f"{_DATABASES} mirror/*",
     "cext/checksum": f"{_SHARED_PATHS} checksum/* mirror/*",
-    "farmd/filter": f"{_PACKETS} servers/libvirt*",
+    "farmd/cluster/filter": f"{_PACKETS} servers/libvirt*",
     "farmd/cluster": f"{_MEMBERSHIP} {_PACKETS} {_CHANGES} {_NETWORK}",
-    "farmd/proxy": "servers/reference_site servers/proxy servers/proxied_apache servers/proxy_upgrade servers/host_*",
-    "farmd/blocking": "servers/refusing lab/blocks",
-    "farmd/balancing": _BALANCING,
-    "farmd/traffic": f"{_BALANCING} browser/pages",
+    "farmd/modules/proxy": "servers/reference_site servers/proxy servers/proxied_apache "
+    "servers/proxy_upgrade servers/host_*",
+    "farmd/cluster/blocking": "servers/refusing lab/blocks",
+    "farmd/cluster/balancing": _BALANCING,
+    "farmd/status/traffic": f"{_BALANCING} browser/pages",
     "farmd/host": f"{_NETWORK} {_MODULES} lab/balancing servers/transient_units servers/updates",
     # Applications and their data.
     "farmd/modules": f"{_MODULES} {_DATABASES} servers/application_jobs",
-    "farmd/apps": "servers/application* servers/upload_application servers/leaving servers/removals",
-    "farmd/compose": "servers/compose* servers/upload_stack",
-    "farmd/libvirt": "servers/libvirt*",
-    "farmd/uploads": "lab/upload_* servers/upload* servers/wordpress",
-    "farmd/checks": f"{_MODULES} lab/floating lab/keepalived",
+    "farmd/modules/apps": "servers/application* servers/upload_application servers/leaving servers/removals",
+    "farmd/modules/compose": "servers/compose* servers/upload_stack",
+    "farmd/modules/libvirt": "servers/libvirt*",
+    "farmd/files/upload_folders": "lab/upload_* servers/upload* servers/wordpress",
+    "farmd/modules/checks": f"{_MODULES} lab/floating lab/keepalived",
     "farmd/mirror": f"{_DATABASES} mirror/* sim/mirror/* sim/joint/*",
     "farmd/_mirrorfs.pyi": "",
     "farmd/py.typed": "",
-    "farmd/sandbox": "mirror/trial servers/backups servers/standby_drill servers/wrong_settings servers/containers "
-    "servers/compose_drill",
-    "farmd/sync": f"{_SHARED_PATHS} sim/joint/*",
+    "farmd/metrics.py": "metrics/*",
+    "farmd/status/__init__.py": "",
+    "farmd/control/__init__.py": "",
+    "farmd/files/__init__.py": "",
+    "farmd/interfaces/__init__.py": "",
+    "farmd/mirror/sandbox": "mirror/trial servers/backups servers/standby_drill servers/wrong_settings "
+    "servers/containers servers/compose_drill",
+    "farmd/files/shared_paths": f"{_SHARED_PATHS} sim/joint/*",
     "farmd/registers": (
         "sim/registers sim/store_change sim/joint/* mirror/arbiter lab/votes servers/deciding "
         "servers/registers servers/stores"
     ),
-    "farmd/trees": f"{_SHARED_PATHS} checksum/* mirror/* sim/mirror/*",
-    "farmd/channel": f"{_SHARED_PATHS} mirror/tls servers/database servers/registers",
+    "farmd/files/copying": f"{_SHARED_PATHS} checksum/* mirror/* sim/mirror/*",
+    "farmd/cluster/node_tls": f"{_SHARED_PATHS} mirror/tls servers/database servers/registers",
     # The daemon.
     "farmd/daemon": "lab/* servers/* browser/* metrics/* sim/joint/* sim/operations/* released/*",
     "farmd/daemon/admin": f"{_CONSOLE} lab/stories servers/cluster servers/previous servers/standby_drill",
@@ -104,27 +110,27 @@ SUBJECTS = {
     "farmd/daemon/mirrors": f"{_DATABASES} mirror/supervised",
     "farmd/daemon/modules": f"{_MODULES} {_DATABASES} {_SHARED_PATHS} servers/proxy servers/leaving servers/removals",
     "farmd/daemon/network": f"{_NETWORK} {_BALANCING} lab/drained lab/long_connections lab/notice servers/proxy",
-    "farmd/access": f"{_CONSOLE} servers/application_access",
-    "farmd/joining": _JOINING,
-    "farmd/metrics": "metrics/* servers/monitoring",
-    "farmd/revisions": f"{_CHANGES} released/*",
-    "farmd/stories": "lab/stories servers/false_alarms servers/database servers/data_at_risk",
+    "farmd/control/access": f"{_CONSOLE} servers/application_access",
+    "farmd/control/joining": _JOINING,
+    "farmd/status/metrics": "metrics/* servers/monitoring",
+    "farmd/control/revisions": f"{_CHANGES} released/*",
+    "farmd/status/stories": "lab/stories servers/false_alarms servers/database servers/data_at_risk",
     # Around the daemon.
     "farmd/client.py": f"{_CONSOLE} {_CHANGES} released/* lab/api_pages",
-    "farmd/cli": (
+    "farmd/interfaces/cli": (
         f"{_JOINING} {_SHARED_PATHS} released/* lab/apply lab/demo lab/doctor lab/drained lab/lab "
         "lab/module_add servers/adding servers/manual servers/recover"
     ),
-    "farmd/operations": (
+    "farmd/control/operations": (
         f"{_SHARED_PATHS} {_JOINING} lab/apply lab/drained lab/keepalived lab/module* lab/undo servers/adding "
         "servers/console servers/growth servers/keepalived servers/previous servers/recover sim/operations/* "
         "servers/libvirt lab/operation_line"
     ),
-    "farmd/console": _CONSOLE,
-    "farmd/web": f"{_CONSOLE} servers/joining servers/application_access",
-    "farmd/doctor": "lab/doctor lab/timing",
-    "farmd/trace": "lab/trace",
-    "farmd/install": _PACKAGE,
+    "farmd/interfaces/console": _CONSOLE,
+    "farmd/interfaces/web": f"{_CONSOLE} servers/joining servers/application_access",
+    "farmd/interfaces/doctor": "lab/doctor lab/timing",
+    "farmd/cluster/trace": "lab/trace",
+    "farmd/control/install": _PACKAGE,
     "packaging": f"{_PACKAGE} metrics/* servers/monitoring",
     # Tests type the commands of these pages.
     "README.md": "servers/manual",

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 # For `promtool test rules`: what the recording rules compute.
-rule_files: [../../farmd/metrics/files/farm-rules.yml]
+rule_files: [../../farmd/status/metrics/files/farm-rules.yml]
 evaluation_interval: 15s
 tests:
   - interval: 15s

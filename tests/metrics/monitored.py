@@ -31,7 +31,7 @@ def dashboard_queries():
 
 def must(lab, host, *argv):
     if argv[0] == "farmctl" and not lab.plan.servers:
-        argv = (sys.executable, "-m", "farmd.cli", *argv[1:])
+        argv = (sys.executable, "-m", "farmd.interfaces.cli", *argv[1:])
     done = lab.exec(host, argv, timeout=240)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout

@@ -22,7 +22,7 @@ import pytest
 
 from farmd.lab import netns
 
-FILES = Path(__file__).parents[2] / "farmd" / "metrics" / "files"
+FILES = Path(__file__).parents[2] / "farmd/status/metrics/files"
 _PATIENCE_S = 30.0
 
 

@@ -16,9 +16,9 @@ from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.netns import ProcessRole
 from farmd.lab.plan import PORT_BY_ADDRESS, VIP, LabPlan
-from farmd.metrics.catalogue import CATALOGUE, MetricType
-from farmd.metrics.totals import PHASES
 from farmd.model.cluster.buckets import BUCKETS
+from farmd.status.metrics.catalogue import CATALOGUE, MetricType
+from farmd.status.metrics.totals import PHASES
 from tests.lab.application import LabModule
 from tests.metrics.running import FILES, Prometheus, exporter, prometheus, promtool, scrape, wait
 

@@ -11,9 +11,9 @@ import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.metrics_core import Metric
 
-from farmd.diagnosis import diagnose
-from farmd.diagnosis.links import STANDBY_BEHIND
-from farmd.metrics.families import _cause_labels, families
+from farmd.status.diagnosis import diagnose
+from farmd.status.diagnosis.links import STANDBY_BEHIND
+from farmd.status.metrics.families import _cause_labels, families
 from tests.metrics.running import FILES, promtool
 from tests.servers.documents import recipe
 from tests.support.diagnosing import recorded

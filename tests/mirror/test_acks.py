@@ -11,7 +11,7 @@ import pytest
 
 from farmd.base.files.handles import scoped
 from farmd.config.mirror.reader import FILE
-from farmd.doctor.farm import mirror_link
+from farmd.interfaces.doctor.farm import mirror_link
 from tests.mirror.support.nodes import TwoNodes, begin, equal
 from tests.mirror.support.pair import Pair, stop
 

@@ -56,7 +56,7 @@ _CLAIMS = """
 import asyncio, pathlib, sys
 from farmd.base.net.tls import unchecked
 from farmd.config.mirror.reader import load
-from farmd.channel.keys import Keys
+from farmd.cluster.node_tls.keys import Keys
 from farmd.mirror.node.arbitration.arbiters import make
 from farmd.model.mirror.arbiter import Claim, ClaimReason
 from farmd.model.mirror.generation import BLANK, Generation

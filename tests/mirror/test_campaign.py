@@ -94,7 +94,7 @@ def test_a_lost_commit_is_counted_and_is_a_broken_promise(tmp_path: Path, monkey
 
 
 KEEPS_NO_CONTENTS = """
-from farmd.trees.undo import log
+from farmd.files.copying.undo import log
 log._read = lambda fd, offset, length: b"?" * length
 """
 

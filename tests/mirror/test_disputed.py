@@ -11,7 +11,7 @@ import pytest
 
 from tests.mirror.support.disks import write
 from tests.mirror.support.nodes import TwoNodes, begin, equal, mutated
-from tests.unit.findings.worded import mirror_problems
+from tests.unit.base.findings.worded import mirror_problems
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 rotates = pytest.mark.rotates(2, group="variants")

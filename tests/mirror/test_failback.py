@@ -19,10 +19,10 @@ from typing import Any
 
 import pytest
 
+from farmd.files.copying import beneath
 from farmd.mirror.activitylog import journal_file
 from farmd.mirror.activitylog.extents import Bitmap, ExtentKind, Mark, extent_of_name
 from farmd.mirror.resync.frames import FrameSocket, Op
-from farmd.trees import beneath
 from tests.mirror.support.failback import (
     KILLS,
     SEEDS,

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from farmd.base.files import handles
+from farmd.files.copying import beneath
 from farmd.mirror.activitylog import journal_file
 from farmd.mirror.activitylog.extents import Bitmap, Extent, ExtentKind, Mark
-from farmd.trees import beneath
 from tests.mirror.support.failback import poke
 from tests.mirror.support.logpair import LogPair
 from tests.mirror.support.nodes import mutated

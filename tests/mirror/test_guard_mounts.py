@@ -15,8 +15,8 @@ import pytest
 
 from farmd.config.mirror import reader
 from farmd.config.mirror.reader import FILE, STARTED_WITH, Directory, MirrorConfig, as_text, save
+from farmd.control.install import layout
 from farmd.daemon.api.backend import ServerBackend
-from farmd.install import layout
 from farmd.mirror.datapath import guard_mounts
 from farmd.mirror.datapath.directories import UNWATCHED, flag_unguarded_replicas, guard_all
 from farmd.mirror.datapath.flag_file import FlagFile
@@ -38,7 +38,7 @@ rotates = pytest.mark.rotates(10, group="variants")
 
 def _guard(node: MirrorNode, code: int = 0) -> str:
     """`farmctl mirror cover`, which needs no farmd."""
-    done = forkserver.run("farmd.cli", "mirror", "cover", "--state", str(node.state), timeout_s=120)
+    done = forkserver.run("farmd.interfaces.cli", "mirror", "cover", "--state", str(node.state), timeout_s=120)
     assert done.returncode == code, done.stderr
     return done.stderr
 
@@ -297,7 +297,7 @@ def test_whatever_is_wrong_with_one_mirror_the_others_are_guarded(tmp_path: Path
     well, new = mirror("c"), mirror("d")
     (tmp_path / "mirrors/d/record").unlink()
     try:
-        words = [sys.executable, "-m", "farmd.cli", "mirror", "cover", "--state", str(tmp_path / "mirrors")]
+        words = [sys.executable, "-m", "farmd.interfaces.cli", "mirror", "cover", "--state", str(tmp_path / "mirrors")]
         done = subprocess.run(words, capture_output=True, text=True, check=False)
         assert done.returncode == 8
         assert "a is not guarded" in done.stderr

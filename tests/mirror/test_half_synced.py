@@ -15,9 +15,9 @@ import pytest
 
 from farmd.base.errors import PeerError
 from farmd.base.files.handles import scoped
+from farmd.files.copying import attributes
 from farmd.mirror.resync.frames import FrameSocket, Meta, Op
 from farmd.mirror.resync.log_target import LogResyncTarget
-from farmd.trees import attributes
 from tests.mirror.support.disks import write
 from tests.mirror.support.nodes import TwoNodes, begin, mutated
 from tests.mirror.support.patching import PLAIN, TAKEN, at, hexed

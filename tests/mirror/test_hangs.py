@@ -17,10 +17,10 @@ import pytest
 from farmd.base.files.handles import scoped
 from farmd.base.files.walk import names_below
 from farmd.config.mirror.reader import WANTED
+from farmd.files.copying.beneath import handle_of, remove_tree
 from farmd.mirror.activitylog.extents import Extent, ExtentKind
 from farmd.mirror.activitylog.inode_paths import hides_unreadable
 from farmd.mirror.datapath.guard_mounts import is_guarded
-from farmd.trees.beneath import handle_of, remove_tree
 from tests.health import unhealthy
 from tests.mirror.support.disks import write
 from tests.mirror.support.hangs import (

@@ -13,7 +13,7 @@ from farmd.base.net.codec import to_json
 from farmd.base.net.rpc_format import request_line
 from farmd.config.mirror.reader import SOCKET, TRIAL_WANTED
 from farmd.mirror.connection.agent_calls import TrialRequest
-from farmd.sandbox.job import BackupJob, SandboxJob
+from farmd.mirror.sandbox.job import BackupJob, SandboxJob
 from tests.mirror.support.nodes import DEADLINE_S, TwoNodes, begin
 from tests.mirror.support.trials import ask_agent_to_verify_gently, run_trial_process
 

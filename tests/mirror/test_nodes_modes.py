@@ -22,7 +22,7 @@ from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, fail_over
 from tests.mirror.support.power import sync_file_system
 from tests.mirror.support.trees import differences
 from tests.mirror.support.writing import until
-from tests.unit.findings.worded import mirror_problems
+from tests.unit.base.findings.worded import mirror_problems
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 rotates = pytest.mark.rotates(3, group="variants")

@@ -16,9 +16,12 @@ import pytest
 
 from farmd.base.errors import FarmError
 from farmd.base.files.handles import scoped
-from farmd.cli.mirror.directories import parse_directories
 from farmd.config.mirror.reader import IMAGE_FILE, Directory, MirrorConfig
+from farmd.files.copying.undo.file import UndoFile
+from farmd.files.copying.undo.log import UndoLog
+from farmd.files.copying.undo.rollback import Rollback
 from farmd.host import datafolders
+from farmd.interfaces.cli.mirror.directories import parse_directories
 from farmd.mirror.datapath import guard_mounts, kernel_mounts
 from farmd.mirror.datapath.mount_places import new_mounts
 from farmd.mirror.datapath.packing import pack, unpack
@@ -26,9 +29,6 @@ from farmd.mirror.datapath.snapshot_files import SnapshotFiles
 from farmd.mirror.node.local import snapshot
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.model.cluster.nodes import NodeId
-from farmd.trees.undo.file import UndoFile
-from farmd.trees.undo.log import UndoLog
-from farmd.trees.undo.rollback import Rollback
 from tests.mirror.support.images import PlainImage
 from tests.mirror.support.nodes import Failed, TwoNodes, begin
 from tests.mirror.support.sharing import Xfs, run

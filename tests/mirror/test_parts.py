@@ -17,13 +17,13 @@ import pytest
 
 from farmd.base import libc
 from farmd.base.errors import KernelError
+from farmd.files.copying import beneath
+from farmd.files.copying.beneath import sync_file_system
+from farmd.files.copying.checksum import ChecksumRun, Options, PassMode, PassProgress, Reads
+from farmd.files.copying.native import excludes
 from farmd.mirror.activitylog.inode_paths import InodePaths, Unfindable
 from farmd.mirror.datapath.filesystem import compose
 from farmd.mirror.datapath.kernel_mounts import BindMounts, layers
-from farmd.trees import beneath
-from farmd.trees.beneath import sync_file_system
-from farmd.trees.checksum import ChecksumRun, Options, PassMode, PassProgress, Reads
-from farmd.trees.native import excludes
 from tests.mirror.support.power import Disk, unmount
 from tests.mirror.support.trees import differences
 

@@ -276,7 +276,7 @@ def test_what_it_may_do_it_does(target: Target) -> None:
 # Runs the target's own code with its checks taken away, and hands it what a lying primary sends.
 UNCHECKED = """
 import errno, json, os, socket, sys
-from farmd.trees import beneath
+from farmd.files.copying import beneath
 from farmd.mirror.resync import log_target
 from farmd.mirror.datapath.confine import confine
 from farmd.mirror.resync.frames import FrameSocket

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from farmd.base.errors import FarmError
-from farmd.findings.consent import unanswered_plan
+from farmd.base.findings.consent import unanswered_plan
 from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal
 from tests.mirror.support.releases import TODAY, Node, built_tree, in_sync, python
 
@@ -115,7 +115,8 @@ def test_the_last_release_takes_an_accepted_loss_and_its_agent_gets_the_guard(tm
         else:
             with two._farmd() as api:
                 subprocess.run(
-                    **python(TODAY, "farmd.cli", "--socket", api, "node", "promote", "db", *accepted), check=True
+                    **python(TODAY, "farmd.interfaces.cli", "--socket", api, "node", "promote", "db", *accepted),
+                    check=True,
                 )
         assert two.status()["role"] == "primary"
     finally:

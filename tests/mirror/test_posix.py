@@ -19,7 +19,7 @@ import pytest
 
 from farmd.base.files.durable import exchange
 from farmd.base.files.handles import scoped
-from farmd.trees.native import excludes
+from farmd.files.copying.native import excludes
 from tests.checksum.rig import disk
 from tests.mirror.support.operations import BEYOND, Actor, Planner, compare_with_plain, name_fd, prepare
 from tests.mirror.support.pair import DEADLINE_S, EngineError, Pair

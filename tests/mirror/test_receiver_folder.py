@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from farmd.config.mirror.reader import Directory, MirrorConfig
+from farmd.files.copying.checksum import Options, Reads
 from farmd.mirror.datapath.replica_state import UNTRUSTED
 from farmd.mirror.node.local.disk import RECEIVER_FOLDER
 from farmd.mirror.node.local.journal import NodeJournal
@@ -21,7 +22,6 @@ from farmd.mirror.node.local.snapshot import ReplicaSnapshot
 from farmd.mirror.protocol import record
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.model.cluster.nodes import NodeId
-from farmd.trees.checksum import Options, Reads
 from tests.checksum.rig import disk, run
 
 pytestmark = pytest.mark.root

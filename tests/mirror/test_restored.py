@@ -160,7 +160,9 @@ def test_a_primary_that_is_restored_before_any_checkpoint_is_known_by_its_mark(a
 def test_a_peer_without_marks_is_not_taken_for_restored_and_takes_over_from_a_register_with_marks(tmp_path_factory):
     folder = tmp_path_factory.mktemp("m")  # A socket's path must be short.
     new, old = Node(folder / "1", TODAY), Node(folder / "2", built_tree("7227c079"))
-    subprocess.run(**python(TODAY, "farmd.cli", "mirror", "keygen", "db", "--out", folder / "keys"), check=True)
+    subprocess.run(
+        **python(TODAY, "farmd.interfaces.cli", "mirror", "keygen", "db", "--out", folder / "keys"), check=True
+    )
     try:
         identity = ()
         for number, node, peer in ((1, new, old), (2, old, new)):

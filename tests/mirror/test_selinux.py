@@ -8,7 +8,7 @@ import pytest
 
 from farmd.base.files import selinux
 from farmd.base.files.mount_table import MountTable
-from farmd.doctor.ask_host import unlabelled_mirrors
+from farmd.interfaces.doctor.ask_host import unlabelled_mirrors
 from farmd.mirror.datapath.filesystem import MirrorFileSystem, MountSettings
 
 pytestmark = pytest.mark.root

@@ -18,8 +18,8 @@ import pytest
 
 from farmd.base.errors import Refused
 from farmd.base.files.handles import scoped
+from farmd.base.findings.catalogue.resync import UNDO_LOG_UNUSABLE
 from farmd.config.mirror.reader import Directory, MirrorConfig, save
-from farmd.findings.catalogue.resync import UNDO_LOG_UNUSABLE
 from farmd.host import datafolders
 from farmd.mirror.datapath import directory_identity
 from farmd.mirror.datapath.directories import refuse_subvolumes

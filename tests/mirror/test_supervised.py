@@ -15,7 +15,7 @@ import pytest
 
 from farmd.config.farm.values import ServerConfig
 from farmd.config.mirror.reader import WANTED, load, parse_host_port
-from farmd.doctor.examine import daemon_and_mirrors
+from farmd.interfaces.doctor.examine import daemon_and_mirrors
 from tests.mirror.support.nodes import DEADLINE_S, MirrorNode, TwoNodes, begin, equal
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]

@@ -34,7 +34,7 @@ from farmd.config.mirror.reader import IMAGE_FILE, SOCKET, TRIAL_RESULT, TRIAL_R
 from farmd.mirror.connection.agent_calls import TrialRequest
 from farmd.mirror.node import trial
 from farmd.mirror.node.local.clone import DirectoryClone, ImageClone
-from farmd.sandbox.job import SandboxJob
+from farmd.mirror.sandbox.job import SandboxJob
 from tests.mirror.support.nodes import DEADLINE_S, MirrorNode, TwoNodes, begin, equal
 from tests.mirror.support.power import Disk
 from tests.mirror.support.sharing import Xfs

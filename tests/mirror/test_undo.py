@@ -13,9 +13,9 @@ from datetime import datetime
 
 import pytest
 
-from farmd.findings.catalogue.resync import UNDO_LOG_LACKS_ROOM
+from farmd.base.findings.catalogue.resync import UNDO_LOG_LACKS_ROOM
+from farmd.files.copying.walk import walk
 from farmd.mirror.resync.round import RoundWork
-from farmd.trees.walk import walk
 from tests.mirror.support.disks import write
 from tests.mirror.support.logpair import LogPair
 from tests.mirror.support.nodes import Failed, TwoNodes, begin, equal, mutated
@@ -118,7 +118,7 @@ def test_all_that_the_stream_changes_before_the_resync_is_durable_is_undone(has_
 NEVER_DONE_AND_DIES_IN_THE_ROLLBACK = """
 import os
 from farmd.mirror.protocol import target
-from farmd.trees.undo.rollback import Rollback
+from farmd.files.copying.undo.rollback import Rollback
 
 target.on_done = lambda *_: None
 Rollback._restore_inode = lambda *_: os._exit(1)

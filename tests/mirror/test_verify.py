@@ -253,7 +253,7 @@ def test_a_verify_that_is_too_slow_under_load_says_what_that_means_and_what_to_d
 
 
 ONE_LOOK = """
-from farmd.trees.checksum import PassMode
+from farmd.files.copying.checksum import PassMode
 from farmd.mirror.node.replication.comparisons import Comparisons
 async def find(self, epoch, *, repair):
     return await self._compare_all(PassMode.VERIFY)
@@ -306,7 +306,7 @@ def test_without_settling_what_is_on_its_way_is_called_different(tmp_path: Path,
 
 
 BELIEVES_TIMES = """
-from farmd.trees.checksum import Reads
+from farmd.files.copying.checksum import Reads
 from farmd.mirror.resync import checksum_pass as bulk
 from farmd.mirror.node.replication import comparisons
 class Quick:

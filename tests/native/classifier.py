@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
 
-from farmd.filter.reasons import REASONS, VERDICTS
+from farmd.cluster.filter.reasons import REASONS, VERDICTS
 from tests.native.oracle import Arrival, Told
 from tests.native.sockets import NO_SOCKET
 

@@ -14,7 +14,7 @@ from functools import cache, lru_cache
 from ipaddress import IPv4Address, IPv6Address
 from typing import NamedTuple, NoReturn
 
-from farmd.filter.reasons import Reason, Verdict, verdict_of
+from farmd.cluster.filter.reasons import Reason, Verdict, verdict_of
 from farmd.model.network.rules import PROTOCOL_NUMBER, Affinity, Rule
 from tests.native.buckets import bucket_of
 from tests.native.sockets import ACK, FIN, RST, SYN, Ends, Segment, Socket, claims

@@ -10,10 +10,10 @@ from dataclasses import replace
 
 import pytest
 
+from farmd.cluster.filter.bitmaps import KernelBitmaps
+from farmd.cluster.filter.reasons import Verdict
+from farmd.cluster.filter.routes import KernelRoutes
 from farmd.config.farm.values import Delivery
-from farmd.filter.bitmaps import KernelBitmaps
-from farmd.filter.reasons import Verdict
-from farmd.filter.routes import KernelRoutes
 from farmd.model.cluster.bitmaps import CLOSED, Bitmaps
 from farmd.model.cluster.nodes import NodeId
 from tests.native.campaign import DIRECTED_STATES, STATES, TAKERS, by_group

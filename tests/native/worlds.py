@@ -12,8 +12,8 @@ from ipaddress import ip_address
 from itertools import product
 from pathlib import Path
 
+from farmd.cluster.filter import tables
 from farmd.config.farm.values import Delivery
-from farmd.filter import tables
 from farmd.model.network.interfaces import InterfaceFacts
 from farmd.model.network.rules import MAX_GROUPS, MAX_RULES, MAX_VIPS, Address, Affinity, Protocol, Rule
 from tests.packet import rig

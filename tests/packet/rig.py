@@ -12,12 +12,12 @@ from types import TracebackType
 from typing import TypeVar
 
 from farmd.base.clock import boot_ns
+from farmd.cluster.filter import ingress, links
+from farmd.cluster.filter.bitmaps import KernelBitmaps
+from farmd.cluster.filter.control import TC_OBJECT, Filter, Probe, purge
+from farmd.cluster.filter.kernel import Program, load, xdp_presence
+from farmd.cluster.filter.reasons import REASONS, VERDICTS, Reason
 from farmd.config.farm.values import AttachMode, FarmConfig
-from farmd.filter import ingress, links
-from farmd.filter.bitmaps import KernelBitmaps
-from farmd.filter.control import TC_OBJECT, Filter, Probe, purge
-from farmd.filter.kernel import Program, load, xdp_presence
-from farmd.filter.reasons import REASONS, VERDICTS, Reason
 from farmd.model.cluster.bitmaps import Bitmaps
 from farmd.model.cluster.buckets import ALL_BUCKETS
 from farmd.model.network.interfaces import InterfaceFacts

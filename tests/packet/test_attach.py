@@ -17,13 +17,7 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import KernelError
-from farmd.config.farm.values import AttachMode, FarmConfig
-from farmd.filter import waiting
-from farmd.filter.control import OBJECT, Filter, purge
-from farmd.filter.kernel import FilterLink, Map, load, xdp_presence
-from farmd.filter.links import is_pinned
-from farmd.filter.routes import KernelRoutes
-from farmd.findings.catalogue.interfaces import (
+from farmd.base.findings.catalogue.interfaces import (
     BPF_CALL_FAILED,
     FILTER_OVERTAKEN,
     FILTER_UNREADABLE,
@@ -32,7 +26,13 @@ from farmd.findings.catalogue.interfaces import (
     NOT_ON_BPFFS,
     XDP_TAKEN,
 )
-from farmd.findings.catalogue.system import NO_SUCH_INTERFACE
+from farmd.base.findings.catalogue.system import NO_SUCH_INTERFACE
+from farmd.cluster.filter import waiting
+from farmd.cluster.filter.control import OBJECT, Filter, purge
+from farmd.cluster.filter.kernel import FilterLink, Map, load, xdp_presence
+from farmd.cluster.filter.links import is_pinned
+from farmd.cluster.filter.routes import KernelRoutes
+from farmd.config.farm.values import AttachMode, FarmConfig
 from farmd.model.cluster.bitmaps import Bitmaps
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.cluster.view import ConfigId
@@ -186,7 +186,7 @@ def test_kill_9_leaves_the_filter_and_the_next_farmd_takes_it_over(rig: Rig) -> 
     facts = extra(rig, "killed0")
     code = (
         "import pickle, sys, time\n"
-        "from farmd.filter.control import Filter\n"
+        "from farmd.cluster.filter.control import Filter\n"
         "kept = Filter.attach(*pickle.load(sys.stdin.buffer))\n"
         "print('attached', flush=True)\n"
         "time.sleep(60)\n"
@@ -387,8 +387,8 @@ def test_pins_belong_on_a_bpffs(rig: Rig, tmp_path: Path) -> None:
 def test_without_privilege() -> None:
     code = (
         "import os\n"
-        "from farmd.filter.control import OBJECT\n"
-        "from farmd.filter.kernel import load\n"
+        "from farmd.cluster.filter.control import OBJECT\n"
+        "from farmd.cluster.filter.kernel import load\n"
         "os.chdir(OBJECT.parent)\n"  # The folders above it may be closed to others.
         "os.setgid(65534); os.setuid(65534)\n"
         "load(OBJECT.relative_to(OBJECT.parent), {}, ('farm_filter',))\n"
@@ -401,7 +401,7 @@ def test_without_privilege() -> None:
 def test_a_missing_bpffs_is_mounted() -> None:
     code = (
         "from pathlib import Path\n"
-        "from farmd.filter import bpffs\n"
+        "from farmd.cluster.filter import bpffs\n"
         "bpffs.prepare(Path('/sys/fs/bpf/farmd-test-mount/node'))\n"
         "print('mounted' if Path('/sys/fs/bpf/farmd-test-mount/node').is_dir() else 'missing')\n"
     )

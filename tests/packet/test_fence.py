@@ -19,10 +19,10 @@ from scapy.layers.inet import IP, TCP
 from scapy.layers.l2 import Ether
 
 from farmd.base.clock import boot_ns
-from farmd.filter import waiting
-from farmd.filter.control import Filter, purge
-from farmd.filter.fence import LocalPrograms, take_shared_connections
-from farmd.filter.sessions import PROBE_PORTS, admitting
+from farmd.cluster.filter import waiting
+from farmd.cluster.filter.control import Filter, purge
+from farmd.cluster.filter.fence import LocalPrograms, take_shared_connections
+from farmd.cluster.filter.sessions import PROBE_PORTS, admitting
 from farmd.host import cgroups
 from farmd.host.cgroups import ControlGroup
 from farmd.host.frames import waking

@@ -18,13 +18,13 @@ from scapy.layers.l2 import ARP, Dot1Q, Ether
 from scapy.packet import Packet, Raw
 
 from farmd.base.clock import boot_ns
+from farmd.cluster.filter import tables
+from farmd.cluster.filter._libbpf import lib
+from farmd.cluster.filter.bitmaps import KernelBitmaps
+from farmd.cluster.filter.guard import KernelGuard
+from farmd.cluster.filter.routes import KernelRoutes
+from farmd.cluster.filter.syns import KernelSyns
 from farmd.config.farm.values import Delivery
-from farmd.filter import tables
-from farmd.filter._libbpf import lib
-from farmd.filter.bitmaps import KernelBitmaps
-from farmd.filter.guard import KernelGuard
-from farmd.filter.routes import KernelRoutes
-from farmd.filter.syns import KernelSyns
 from farmd.host.frames import neighbour
 from farmd.model.cluster.buckets import ALL_BUCKETS, BUCKETS, NO_OWNERS
 from farmd.model.cluster.nodes import NodeId

@@ -7,8 +7,8 @@ from dataclasses import replace
 
 import pytest
 
+from farmd.cluster.filter.routes import KernelRoutes
 from farmd.config.farm.values import AttachMode, Delivery
-from farmd.filter.routes import KernelRoutes
 from farmd.model.cluster.buckets import BUCKETS
 from tests.packet.rig import CLIENT_MAC, NODE4, NODE6, NODE_MAC, VIP4, VIP6, VIRTUAL_MAC, Rig, mac_bytes
 from tests.support.packet.guests import (

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from farmd.base.clock import boot_ns
-from farmd.filter.bitmaps import KernelBitmaps
-from farmd.findings.catalogue.interfaces import NO_FILTER_PINNED
+from farmd.base.findings.catalogue.interfaces import NO_FILTER_PINNED
+from farmd.cluster.filter.bitmaps import KernelBitmaps
 from tests.packet.rig import Rig
 from tests.raising import raises_kind
 from tests.support.packet.decision import packet

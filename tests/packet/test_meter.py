@@ -17,11 +17,11 @@ from scapy.layers.l2 import Dot1Q, Ether
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
+from farmd.cluster.filter import meter as meter_module
+from farmd.cluster.filter.kernel import Program
+from farmd.cluster.filter.meter import TrafficMeter
+from farmd.cluster.filter.sessions import PROBE_PORTS, admitting
 from farmd.config.farm.values import AttachMode
-from farmd.filter import meter as meter_module
-from farmd.filter.kernel import Program
-from farmd.filter.meter import TrafficMeter
-from farmd.filter.sessions import PROBE_PORTS, admitting
 from farmd.model.measured.traffic import DEADLINES_MS, WAITS_MS, ClientWait, Outcomes
 from farmd.model.network.rules import ClientConnection, Protocol
 from tests.packet.rig import CLIENT4, CLIENT6, CLIENT_MAC, KEY, NODE_MAC, VIP4, VIP6, Rig, bucket_bit

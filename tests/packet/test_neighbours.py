@@ -14,7 +14,7 @@ from scapy.layers.inet6 import (
 from scapy.layers.l2 import ARP, Dot1AD, Dot1Q, Ether
 from scapy.packet import Packet
 
-from farmd.filter.routes import KernelRoutes
+from farmd.cluster.filter.routes import KernelRoutes
 from farmd.host.frames import neighbour
 from farmd.model.cluster.buckets import BUCKETS, NO_OWNERS
 from tests.packet.rig import (

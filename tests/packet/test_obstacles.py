@@ -14,16 +14,16 @@ import pytest
 from scapy.layers.inet import IP, TCP
 from scapy.layers.l2 import ARP, Ether
 
+from farmd.cluster.filter import fence, ingress
+from farmd.cluster.filter._libbpf import lib
+from farmd.cluster.filter.control import OBJECT, Filter
+from farmd.cluster.filter.kernel import FilterLink, Program, load, xdp_presence
+from farmd.cluster.filter.proof import Proofs
+from farmd.cluster.filter.reasons import VERDICTS
+from farmd.cluster.filter.safeguards import SafeguardCheck
 from farmd.config.farm.values import AttachMode, FarmConfig
-from farmd.doctor.link import attach_interrupts
-from farmd.filter import fence, ingress
-from farmd.filter._libbpf import lib
-from farmd.filter.control import OBJECT, Filter
-from farmd.filter.kernel import FilterLink, Program, load, xdp_presence
-from farmd.filter.proof import Proofs
-from farmd.filter.reasons import VERDICTS
-from farmd.filter.safeguards import SafeguardCheck
 from farmd.host.vips import watch
+from farmd.interfaces.doctor.link import attach_interrupts
 from tests.packet.rig import CLIENT4, CLIENT_MAC, KEY, NODE4, VIP4, VIRTUAL_MAC, Rig, mac_bytes
 from tests.support.packet.fence import FENCED, MODULE, connection, hears
 
@@ -31,7 +31,7 @@ pytestmark = pytest.mark.root
 KERNEL = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2]))
 HAS_TCX = KERNEL >= (6, 6)
 SYS_BPF, BPF_PROG_TEST_RUN = {"x86_64": 321, "aarch64": 280}[os.uname().machine], 10
-UNIT = Path(__file__).parents[2] / "farmd/install/units/farmd.service"
+UNIT = Path(__file__).parents[2] / "farmd/control/install/units/farmd.service"
 CAPABILITIES = {"CAP_NET_ADMIN": 12, "CAP_NET_RAW": 13, "CAP_PERFMON": 38, "CAP_BPF": 39}
 
 

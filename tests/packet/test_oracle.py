@@ -14,9 +14,9 @@ from scapy.layers.inet import IP, TCP, UDP
 from scapy.layers.inet6 import IPv6
 from scapy.layers.l2 import Ether
 
-from farmd.filter._libbpf import ffi, lib
-from farmd.filter.control import OBJECT
-from farmd.filter.kernel import declared_maps
+from farmd.cluster.filter._libbpf import ffi, lib
+from farmd.cluster.filter.control import OBJECT
+from farmd.cluster.filter.kernel import declared_maps
 from farmd.model.cluster.bitmaps import Bitmaps
 from farmd.model.cluster.buckets import BUCKETS
 from farmd.model.network.rules import Affinity, Protocol, Rule, RuleBook

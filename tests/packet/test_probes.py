@@ -9,7 +9,7 @@ from scapy.layers.inet6 import IPv6
 from scapy.layers.l2 import Ether
 
 from farmd.base.clock import boot_ns
-from farmd.filter.sessions import PROBE_PORTS, admitting, sessions_since
+from farmd.cluster.filter.sessions import PROBE_PORTS, admitting, sessions_since
 from farmd.model.network.rules import ClientConnection, Protocol
 from tests.packet.rig import CLIENT4, CLIENT6, CLIENT_MAC, NODE_MAC, VIP4, VIP6, Rig
 

@@ -16,12 +16,12 @@ from scapy.layers.inet import ICMP, IP, TCP, UDP, IPOption_NOP
 from scapy.layers.inet6 import IPv6, IPv6ExtHdrDestOpt
 from scapy.layers.l2 import Ether
 
+from farmd.cluster.filter._libbpf import lib
+from farmd.cluster.filter.kernel import Program
+from farmd.cluster.filter.lists import KernelBlocks
+from farmd.cluster.filter.reasons import VERDICTS
 from farmd.config.farm.values import AttachMode
 from farmd.daemon.network import limit_refusals
-from farmd.filter._libbpf import lib
-from farmd.filter.kernel import Program
-from farmd.filter.lists import KernelBlocks
-from farmd.filter.reasons import VERDICTS
 from farmd.model.network.networks import pack_network
 from farmd.model.refusals import ConnectionLimits
 from tests.packet.rig import CLIENT4, CLIENT6, CLIENT_MAC, NODE4, NODE_MAC, VIP4, VIP6, Rig, expect

@@ -18,9 +18,9 @@ from scapy.layers.l2 import Dot1AD, Dot1Q, Ether
 from scapy.packet import Raw
 
 from farmd.base.clock import boot_ns
-from farmd.filter.guard import KernelGuard
-from farmd.filter.kernel import Map
-from farmd.filter.syns import KernelSyns
+from farmd.cluster.filter.guard import KernelGuard
+from farmd.cluster.filter.kernel import Map
+from farmd.cluster.filter.syns import KernelSyns
 from farmd.model.cluster.buckets import ALL_BUCKETS
 from farmd.model.network.rules import Affinity
 from tests.native.buckets import bucket_of

@@ -11,7 +11,7 @@ from scapy.layers.inet6 import ICMPv6PacketTooBig, IPv6, IPv6ExtHdrDestOpt, IPv6
 from scapy.layers.l2 import Dot1AD, Dot1Q, Ether
 from scapy.packet import Packet, Raw
 
-from farmd.filter.reasons import Verdict
+from farmd.cluster.filter.reasons import Verdict
 from farmd.model.cluster.buckets import ALL_BUCKETS
 from farmd.model.network.rules import Affinity, Protocol, Rule
 from tests.native.buckets import bucket_of

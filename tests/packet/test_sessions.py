@@ -13,7 +13,7 @@ from scapy.layers.l2 import Ether
 from scapy.packet import Raw
 
 from farmd.base.clock import boot_ns
-from farmd.filter.sessions import ANYBODY, record_nat_connections, sessions_since
+from farmd.cluster.filter.sessions import ANYBODY, record_nat_connections, sessions_since
 from farmd.model.cluster.buckets import ALL_BUCKETS
 from farmd.model.network.rules import Affinity, ClientConnection, Protocol, Rule
 from tests.packet.rig import CLIENT4, CLIENT6, CLIENT_MAC, RULES, VIP4, VIP6, VIRTUAL_MAC, Rig, bucket_bit, expect

@@ -17,8 +17,8 @@ from scapy.layers.inet6 import IPv6
 from scapy.layers.l2 import Ether
 
 from farmd.base.clock import boot_ns
-from farmd.filter.sessions import ANYBODY, record_nat_connections, sessions_since
-from farmd.filter.syns import KernelSyns
+from farmd.cluster.filter.sessions import ANYBODY, record_nat_connections, sessions_since
+from farmd.cluster.filter.syns import KernelSyns
 from farmd.host.net import sockets
 from farmd.model.network.rules import ClientConnection
 from tests.packet.rig import CLIENT_MAC, NODE_MAC, VIRTUAL_MAC, Rig, expect

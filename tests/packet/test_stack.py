@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.filter.control import OBJECT, TC_OBJECT
+from farmd.cluster.filter.control import OBJECT, TC_OBJECT
 
 
 @pytest.mark.parametrize("path", [OBJECT, TC_OBJECT], ids=["xdp", "tc"])

@@ -7,7 +7,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 
 import pytest
 
-from farmd.filter.taps import TapFence
+from farmd.cluster.filter.taps import TapFence
 
 pytestmark = pytest.mark.root
 

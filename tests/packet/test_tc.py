@@ -15,11 +15,11 @@ from scapy.layers.inet import IP, TCP
 from scapy.layers.inet6 import IPv6
 from scapy.layers.l2 import ARP, Dot1Q, Ether
 
+from farmd.cluster.filter import fence, ingress, links, waiting
+from farmd.cluster.filter.control import Filter
+from farmd.cluster.filter.kernel import Map, Program
+from farmd.cluster.filter.safeguards import SafeguardCheck
 from farmd.config.farm.values import AttachMode, Delivery
-from farmd.filter import fence, ingress, links, waiting
-from farmd.filter.control import Filter
-from farmd.filter.kernel import Map, Program
-from farmd.filter.safeguards import SafeguardCheck
 from farmd.model.cluster.view import ConfigId
 from tests.packet.rig import CLIENT4, CLIENT6, CLIENT_MAC, KEY, NODE4, NODE_MAC, VIP4, VIP6, VIRTUAL_MAC, Rig
 

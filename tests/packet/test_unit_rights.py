@@ -8,15 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from farmd.doctor import ask_host, host
-from farmd.filter import control, kernel
+from farmd.cluster.filter import control, kernel
+from farmd.interfaces.doctor import ask_host, host
 
 pytestmark = pytest.mark.root
 
-UNIT = Path(__file__).parents[2] / "farmd/install/units/farmd.service"
+UNIT = Path(__file__).parents[2] / "farmd/control/install/units/farmd.service"
 ASK = """
-from farmd.doctor import ask_host, examine
-from farmd.filter.control import xdp_object
+from farmd.interfaces.doctor import ask_host, examine
+from farmd.cluster.filter.control import xdp_object
 facts = ask_host.ask(examine.PINS)
 print(xdp_object().name, facts.object_refusal, facts.fence_refusal)
 """

@@ -8,9 +8,9 @@ import re
 
 import pytest
 
-from farmd.cli.main import run
 from farmd.client import Client
-from farmd.diagnosis import diagnose
+from farmd.interfaces.cli.main import run
+from farmd.status.diagnosis import diagnose
 from tests.lab.conftest import make_farm  # noqa: F401 - a fixture
 from tests.released import recordings
 from tests.unit import fake_farmd

@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import ConfigError
-from farmd.channel.keys import Keys
 from farmd.cluster.engine.settings.key_file import read_key_file
+from farmd.cluster.node_tls.keys import Keys
 from farmd.config.farm import reader as farm_reader
 from farmd.config.mirror import reader
 from farmd.daemon.mirrors.manager import Mirrors

@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 
 from farmd.base.net.codec import from_json, to_json
-from farmd.checks.runner.calls import RunnerCall
 from farmd.cluster.engine.calls import EngineCall
 from farmd.cluster.engine.report import EngineReport
 from farmd.daemon.changes.requests import LockBody, NewestAnswer, TakeBody
@@ -20,14 +19,15 @@ from farmd.daemon.modules.requests import (
     DirectoriesBody,
     OwnerNamesBody,
 )
+from farmd.files.shared_paths import wire
+from farmd.files.shared_paths.agent_calls import SyncAgentCall
+from farmd.files.shared_paths.peer_calls import SyncPeerCall
 from farmd.mirror.connection import control
 from farmd.mirror.connection.agent_calls import MirrorAgentCall, TrialRequest
 from farmd.mirror.node.local.worker_calls import MountingCall, ReceivingCall, WorkerEvent
 from farmd.mirror.node.peer_messages import AgentMessage, AnnouncedConnection
 from farmd.mirror.protocol.messages import CoreMessage
-from farmd.sync import wire
-from farmd.sync.agent_calls import SyncAgentCall
-from farmd.sync.peer_calls import SyncPeerCall
+from farmd.modules.checks.runner.calls import RunnerCall
 
 GOLDEN = Path(__file__).with_name("messages")
 FAMILIES = {

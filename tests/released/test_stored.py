@@ -10,14 +10,18 @@ from ipaddress import ip_address
 
 import pytest
 
-from farmd.access import accounts
-from farmd.channel.keys import Keys
-from farmd.cli.cluster import backup
-from farmd.cli.main import run
 from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
+from farmd.cluster.node_tls.keys import Keys
 from farmd.config.mirror import reader as mirror_reader
+from farmd.control.access import accounts
+from farmd.control.joining import founding
+from farmd.control.revisions import folder as cluster_folder
+from farmd.control.revisions.archive import RevisionArchive
 from farmd.daemon.runtime.events import EventLog
-from farmd.joining import founding
+from farmd.files.shared_paths import unpacked_store
+from farmd.files.shared_paths.store import PathStore, VersionLedger
+from farmd.interfaces.cli.cluster import backup
+from farmd.interfaces.cli.main import run
 from farmd.mirror.activitylog import journal_file
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.replica_state import MUST_COMPARE_ALL, UNTRUSTED, read_record
@@ -25,10 +29,6 @@ from farmd.mirror.node.local.journal import NodeJournal
 from farmd.model.mirror.arbiter import decode_register
 from farmd.registers.voter import VoterAsk
 from farmd.registers.voter_disk import VoterDisk
-from farmd.revisions import folder as cluster_folder
-from farmd.revisions.archive import RevisionArchive
-from farmd.sync import unpacked_store
-from farmd.sync.store import PathStore, VersionLedger
 from tests.released import recordings
 
 

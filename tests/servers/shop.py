@@ -140,5 +140,5 @@ def _form(shop, package):
     must(shop, "node1", "systemctl", "restart", "postgresql@15-main")
     database.sql(shop, _TABLES, "10.77.0.11")
     database.add_module(shop, "postgresql", "db", "")
-    shutil.copytree(Path(__file__).with_name("shop_app"), shop.server("node1").path("/root/shop"))
-    must(shop, "node1", "farmctl", "deploy", "/root/shop", "--yes")
+    shutil.copytree(Path(__file__).with_name("shop_app"), shop.server("node1").path("/srv/shop"))
+    must(shop, "node1", "farmctl", "deploy", "/srv/shop", "--yes")

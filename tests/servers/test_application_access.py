@@ -211,7 +211,7 @@ def test_farmctl_deploys_from_a_machine_that_is_no_node_and_exits_as_the_deploym
     def deploy(web):
         write_release(cluster.folder / "shop", release_of("shop") | {"web.py": web, ".env": "A=1"})
         variables = f'FARMCTL_URL={cluster.url} FARMCTL_CA_FILE=ca.pem FARMCTL_TOKEN="$(cat token)"'
-        script = f"cd {cluster.folder}; {variables} {sys.executable} -m farmd.cli deploy shop"
+        script = f"cd {cluster.folder}; {variables} {sys.executable} -m farmd.interfaces.cli deploy shop"
         return cluster.lab.exec("client1", ["sh", "-c", script], timeout=600)
 
     with cluster.visitors():
@@ -228,7 +228,7 @@ REFUSED = {
     "bank.example.com": {"farm-app.toml": SHOP.replace("shop.example", "bank.example")},
     "outside of its folder": {"/opt/escaped": "x"},
 }
-"""By a part of the refusal. tests/unit/operations/test_uploaded_release.py has more."""
+"""By a part of the refusal. tests/unit/control/operations/test_uploaded_release.py has more."""
 
 
 def test_a_release_that_reaches_beyond_its_application_is_refused_and_changes_nothing(cluster):

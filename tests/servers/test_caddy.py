@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from farmd.findings.catalogue.modules import CHECK_NEVER_PASSED
+from farmd.base.findings.catalogue.modules import CHECK_NEVER_PASSED
 from farmd.lab.farm import Farm
 from farmd.lab.plan import GATEWAY, VIP
 from farmd.model.cluster.nodes import Power

@@ -13,12 +13,12 @@ from pathlib import Path
 
 import pytest
 
-from farmd.checks.dns import DnsCheck
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.netns import in_namespace
 from farmd.lab.newcomers import Fate, Newcomers
 from farmd.lab.plan import VIP
+from farmd.modules.checks.dns import DnsCheck
 from tests.servers.applications import (
     APACHE,
     BOX,

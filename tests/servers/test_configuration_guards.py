@@ -5,11 +5,11 @@ import json
 
 import pytest
 
-from farmd.findings.catalogue.blocking import LIST_SHRINKS
-from farmd.findings.catalogue.changes import CHANGE_ENDS_MIRROR
-from farmd.findings.catalogue.consent import RISK_NOT_ACCEPTED
-from farmd.findings.catalogue.databases import NOT_MADE_DURABLE
-from farmd.findings.catalogue.operations import NODE_NOT_LOST, PEER_MAY_BE_NEWER
+from farmd.base.findings.catalogue.blocking import LIST_SHRINKS
+from farmd.base.findings.catalogue.changes import CHANGE_ENDS_MIRROR
+from farmd.base.findings.catalogue.consent import RISK_NOT_ACCEPTED
+from farmd.base.findings.catalogue.databases import NOT_MADE_DURABLE
+from farmd.base.findings.catalogue.operations import NODE_NOT_LOST, PEER_MAY_BE_NEWER
 from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
 from farmd.model.module_options import ReadyOptions

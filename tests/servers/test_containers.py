@@ -6,7 +6,7 @@ import json
 import pytest
 
 from farmd.base.errors import FarmError
-from farmd.findings.catalogue.footprint import CONTAINER_RESTARTS_ITSELF, RESTART_POLICY_REMOVED
+from farmd.base.findings.catalogue.footprint import CONTAINER_RESTARTS_ITSELF, RESTART_POLICY_REMOVED
 from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
 from farmd.model.cluster.nodes import Power

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.cli.errors import ExitCode
+from farmd.interfaces.cli.errors import ExitCode
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.netns import in_namespace

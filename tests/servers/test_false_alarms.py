@@ -8,9 +8,9 @@ import threading
 import pytest
 
 from farmd.base.errors import FarmError
-from farmd.diagnosis import ServiceState, diagnose
 from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
+from farmd.status.diagnosis import ServiceState, diagnose
 from tests.servers.customers import Customers
 from tests.servers.database import get_power, lose_power, must
 from tests.servers.shop import open_shop

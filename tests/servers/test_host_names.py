@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from farmd.findings.catalogue.proxy import ACME_ACCOUNT_MISSING, HOST_NOT_IN_DNS
+from farmd.base.findings.catalogue.proxy import ACME_ACCOUNT_MISSING, HOST_NOT_IN_DNS
 from farmd.lab.farm import Farm
 from farmd.lab.plan import GATEWAY, VIP
 from tests.servers.applications import sh

@@ -8,11 +8,12 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from farmd.install import layout, package
+from farmd.control.install import layout, package
 
 ROOT = Path(__file__).parents[2]
 IMPORTS = """
-import platform, farmd.filter._libbpf, farmd._checksum, farmd._mirrorfs, farmd.daemon.main, cryptography.x509, jinja2
+import platform, farmd.cluster.filter._libbpf, farmd._checksum, farmd._mirrorfs
+import farmd.daemon.main, cryptography.x509, jinja2
 print(platform.machine())
 """
 

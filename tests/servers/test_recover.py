@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 
-from farmd.cli.errors import ExitCode
+from farmd.interfaces.cli.errors import ExitCode
 from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
 from farmd.lab.servers import wait_free

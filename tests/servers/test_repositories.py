@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import Refused
-from farmd.install import package as package_file
+from farmd.control.install import package as package_file
 from farmd.lab.lab import Lab
 from farmd.lab.plan import VIP
 from tests.servers.conftest import MakeServers, newer

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from farmd.findings.catalogue.roles import REPLICA_RESTORED, REPLICA_STALE, REPLICA_UNCONFIRMED
-from farmd.findings.finding import FindingKind
+from farmd.base.findings.catalogue.roles import REPLICA_RESTORED, REPLICA_STALE, REPLICA_UNCONFIRMED
+from farmd.base.findings.finding import FindingKind
 from farmd.lab import serverdisk
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab

@@ -9,7 +9,7 @@ import tomllib
 
 import pytest
 
-from farmd.findings.catalogue.access_logs import ACCESS_LOG_SILENT
+from farmd.base.findings.catalogue.access_logs import ACCESS_LOG_SILENT
 from farmd.lab import visits
 from farmd.lab.plan import SITE_NAME
 from tests.support.reference_site import cloned_site

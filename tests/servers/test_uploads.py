@@ -12,8 +12,8 @@ import pytest
 from farmd.base.errors import FarmError
 from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
-from farmd.metrics.catalogue import CATALOGUE
 from farmd.model.cluster.nodes import Power
+from farmd.status.metrics.catalogue import CATALOGUE
 from tests.servers import uploading
 from tests.servers.installing import must
 from tests.servers.uploading import AS_OWNER, FOLDER, NODES, folder_status, listing, wait_equal

@@ -16,7 +16,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Self
 
-from farmd.findings.catalogue.lab import LAB_SERVER_TIMED_OUT
+from farmd.base.findings.catalogue.lab import LAB_SERVER_TIMED_OUT
 from farmd.lab import netns, pool
 from farmd.lab.crowd import PageView
 from farmd.lab.plan import SITE_NAME, VIP

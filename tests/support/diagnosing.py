@@ -6,7 +6,8 @@ import lzma
 from functools import cache
 from pathlib import Path
 
-from farmd.diagnosis import diagnose, nodes_to_ask
+from farmd.model.cluster.asking import nodes_to_ask
+from farmd.status.diagnosis import diagnose
 
 
 def judge(cluster):

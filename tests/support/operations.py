@@ -4,11 +4,11 @@
 import json
 
 from farmd.base.net.codec import to_json
-from farmd.operations import clock
-from farmd.operations.book import OperationBook
-from farmd.operations.kinds import load_kind
-from farmd.operations.record import as_line, replay
-from farmd.operations.runner import conduct
+from farmd.control.operations import clock
+from farmd.control.operations.book import OperationBook
+from farmd.control.operations.kinds import load_kind
+from farmd.control.operations.record import as_line, replay
+from farmd.control.operations.runner import conduct
 
 
 def conducted(kind_name, order, cluster, leader="node1"):

@@ -13,9 +13,9 @@ from dataclasses import replace
 from pathlib import Path
 
 from farmd.base.net.codec import from_json
-from farmd.uploads.records import AgentSettings, AgentState, CopyStatus, PeerDevice
+from farmd.files.upload_folders.records import AgentSettings, AgentState, CopyStatus, PeerDevice
 
-_PROGRAM = [sys.executable, "-m", "farmd.uploads"]
+_PROGRAM = [sys.executable, "-m", "farmd.files.upload_folders"]
 
 
 def wait(what, is_true, seconds=90):

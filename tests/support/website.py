@@ -18,7 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
-from farmd.findings.catalogue.lab import LAB_SERVER_COMMAND_FAILED
+from farmd.base.findings.catalogue.lab import LAB_SERVER_COMMAND_FAILED
 from farmd.lab import pool, visits
 from farmd.lab.crowd import Crawler, PlannedCrowd, add_addresses
 from farmd.lab.farm import Farm

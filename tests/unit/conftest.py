@@ -3,7 +3,7 @@
 
 import pytest
 
-from farmd.cli.main import run
+from farmd.interfaces.cli.main import run
 from tests.unit.fake_farmd import serving
 
 

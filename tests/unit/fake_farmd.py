@@ -329,7 +329,7 @@ def line_of(stream: IO[str] | None) -> str:
 
 
 def farmctl_command(*arguments: str) -> list[str]:
-    return [sys.executable, "-m", "farmd.cli", *arguments]
+    return [sys.executable, "-m", "farmd.interfaces.cli", *arguments]
 
 
 def clean_environment(**more: str) -> dict[str, str]:

@@ -25,9 +25,9 @@ from farmd.base.errors import (
     TimedOut,
     reason,
 )
+from farmd.base.findings.catalogue.client import ANSWER_LOST, FARMD_TIMED_OUT, NO_SOCKET, NOBODY_LISTENS
+from farmd.base.findings.catalogue.https_client import CA_FILE_UNREADABLE
 from farmd.client import Client
-from farmd.findings.catalogue.client import ANSWER_LOST, FARMD_TIMED_OUT, NO_SOCKET, NOBODY_LISTENS
-from farmd.findings.catalogue.https_client import CA_FILE_UNREADABLE
 from tests.raising import raises_kind
 from tests.unit.fake_farmd import Served, clean_environment, farm_status
 

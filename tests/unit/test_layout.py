@@ -17,89 +17,35 @@ from pathlib import Path
 import pytest
 
 from farmd.config.farm.values import ApplicationsConfig, ClusterConfig, FarmConfig
-from farmd.operations.kinds import KINDS
+from farmd.control.operations.kinds import KINDS
 from tests import diagrams
 from tests.unit.sources import NODES, PACKAGE, ROOT, TREES, dotted_name
 
-COMMON = {"model", "base", "config", "findings", "diagnosis", "traffic"}
-"""What every other package may import."""
-_MIRROR = COMMON | {"channel", "trees", "mirror.protocol"}
-_DAEMON = COMMON | {
-    "uploads",
-    "uploads.names",
-    *("access", "client", "revisions", "registers", "joining", "filter", "host", "install", "metrics", "modules"),
-    *("stories", "cluster.protocol", "cluster.engine", "channel", "trees", "mirror.datapath", "sync", "balancing"),
-    "blocking",
-    "proxy",
-    "apps",
-    "mirror.connection",  # For the calls to an agent.
+LAYERS = {
+    "model": "",
+    "base": "* findings",
+    "config": "",
+    "client": "",
+    "host": "",
+    "cluster": "protocol balancing filter blocking engine trace node_tls",
+    "status": "traffic diagnosis stories metrics",
+    "metrics": "",
+    "modules": "apps compose libvirt checks proxy *",
+    "control": "access revisions joining install operations",
+    "files": "copying shared_paths upload_folders",
+    "registers": "",
+    "mirror": "protocol connection datapath activitylog resync sandbox node *",
+    "lab": "",
+    "interfaces": "doctor console web cli",
+    "daemon": "policy runtime api changes network mirrors membership modules admin *",
 }
-_RUNTIME = _DAEMON | {"daemon.policy", "daemon.runtime"}
-_BELOW_MODULES = _RUNTIME | {"daemon.changes", "daemon.network", "daemon.mirrors"}
+"""What is at the top of `farmd/`, and in each package its parts, from the ground up. `*` is the rest of a package.
 
-MAY_IMPORT: dict[str, set[str]] = {
-    "model": set(),
-    "base": {"model"},
-    "traffic": {"model"},
-    "findings": {"model", "base", "balancing", "traffic"},
-    "diagnosis": {"model", "base", "findings", "balancing", "traffic"},
-    "config": {"model", "base", "findings"},
-    "client": COMMON,
-    "balancing": {"model"},
-    "filter": COMMON,
-    "blocking": COMMON | {"filter"},
-    "host": COMMON,
-    "cluster.protocol": COMMON,
-    "cluster.engine": COMMON | {"filter", "host", "cluster.protocol"},
-    "mirror.protocol": COMMON,
-    "trees": COMMON,
-    "channel": COMMON,
-    "mirror.connection": _MIRROR,
-    "mirror.datapath": _MIRROR,
-    "mirror.activitylog": _MIRROR | {"mirror.datapath"},
-    "mirror.resync": _MIRROR | {"mirror.datapath", "mirror.activitylog"},
-    "mirror.node": _MIRROR
-    | {"mirror.connection", "mirror.datapath", "mirror.activitylog", "mirror.resync", "registers", "sandbox"},
-    "sandbox": COMMON | {"host", "checks", "mirror.connection", "mirror.datapath"},
-    "uploads.names": COMMON,
-    "uploads": COMMON | {"host", "sync", "uploads.names"},
-    "apps": COMMON | {"host", "uploads.names"},
-    "compose": COMMON | {"host"},
-    "libvirt": COMMON | {"filter", "host"},
-    "sync": COMMON | {"channel", "client", "trees", "host", "operations", "apps", "compose", "uploads.names"},
-    "checks": COMMON | {"host", "apps", "compose", "libvirt"},
-    "modules": COMMON | {"host", "checks", "libvirt", "apps"},
-    "proxy": COMMON | {"host", "checks", "balancing", "apps", "uploads.names"},
-    "access": COMMON,
-    "stories": COMMON,
-    "metrics": COMMON | {"client"},
-    "revisions": COMMON,
-    "registers": COMMON | {"cluster.protocol", "channel"},
-    "joining": COMMON | {"client", "host", "revisions"},
-    "install": COMMON | {"host"},
-    "install.dpkg_hook": COMMON | {"client", "host", "modules", "mirror.datapath"},
-    "operations": COMMON | {"client", "install", "joining", "revisions", "apps", "compose", "libvirt"},
-    "console": COMMON | {"client", "install", "joining"},
-    "web": COMMON | {"client", "joining", "revisions", "console"},
-    "daemon.policy": _DAEMON,
-    "daemon.runtime": _RUNTIME,
-    "daemon.api": _RUNTIME,
-    "daemon.changes": _RUNTIME,
-    "daemon.network": _RUNTIME | {"trace"},
-    "daemon.mirrors": _RUNTIME,
-    "daemon.membership": _RUNTIME | {"daemon.changes"},
-    "daemon.modules": _BELOW_MODULES | {"checks", "sandbox", "compose", "libvirt"},
-    "daemon.admin": _BELOW_MODULES | {"daemon.modules", "operations"},
-    "daemon": _BELOW_MODULES | {"daemon.api", "daemon.membership", "daemon.modules", "daemon.admin"},
-    # A frozen daemon cannot say how its lease stands, so the lab also looks at what is pinned.
-    "lab": COMMON | {"client", "host", "filter", "joining", "revisions"},
-    "doctor": COMMON | {"client", "host", "filter"},
-    "trace": COMMON | {"client", "host", "filter"},
-    "cli": COMMON
-    | {"access", "revisions", "joining", "client", "lab", "doctor", "channel", "mirror.datapath"}
-    | {"host", "install", "operations", "console", "apps", "compose", "libvirt", "uploads.names"},
-}
-"""Which packages a package may import besides itself. `client` is the module that speaks the daemon's API."""
+Each imports only what stands before it. `client` and `metrics` are single files.
+"""
+ORDER = [top if part == "*" else f"{top}.{part}" for top, parts in LAYERS.items() for part in parts.split() or ["*"]]
+PURE = ("cluster.protocol", "cluster.balancing", "mirror.protocol", "status.traffic", "control.access")
+"""These import no layer above `config`, so that a simulator can drive them."""
 
 UNCALLED = {
     "check_invariants": "the simulators look into the shipped core with it",
@@ -131,14 +77,14 @@ HEAVY = {
     "hypothesis",
 }
 LIGHT_MODULES = [
-    "farmd.cli.main",
+    "farmd.interfaces.cli.main",
     "farmd.config.farm.reader",
     "farmd.host.vips.setup",
     "farmd.host.net.sockets",
     "farmd.host.frames.gateway",
 ]
 """Modules that must import quickly: nothing of HEAVY at import time."""
-CATALOGUE_FILES_AT_START = {"farmd.cli.report.status": 8, "farmd.cluster.engine.process": 12}
+CATALOGUE_FILES_AT_START = {"farmd.interfaces.cli.report.status": 8, "farmd.cluster.engine.process": 12}
 """How many files of the catalogue these may import. Import a kind that is seldom needed where it is used."""
 SPDX = {
     ".py": "# SPDX-License-Identifier: Apache-2.0",
@@ -183,11 +129,11 @@ FILES = _files()
 
 
 def _package(module: str) -> str | None:
-    """`host` for `farmd.host.vips.setup`, `mirror.node` for `farmd.mirror.node.agent`; None outside of MAY_IMPORT."""
+    """`host` for `farmd.host.vips.setup`, `mirror.node` for `farmd.mirror.node.agent`; None outside of ORDER."""
     parts = module.split(".")
     if parts[0] != "farmd":
         return None
-    return next((name for name in (".".join(parts[1:3]), ".".join(parts[1:2])) if name in MAY_IMPORT), None)
+    return next((name for name in (".".join(parts[1:3]), ".".join(parts[1:2])) if name in ORDER), None)
 
 
 def _imports(path: Path) -> Iterator[tuple[str, int]]:
@@ -211,15 +157,25 @@ def _shown(path: Path) -> str:
 def test_packages_import_only_their_lower_layers() -> None:
     wrong = []
     for path in PACKAGE:
-        here = _package(_module(path))
-        if here is None:
+        if (here := _package(_module(path))) is None:
             continue
+        lower = ORDER[: ORDER.index("config" if here in PURE else here) + 1]
+        if here.startswith("daemon"):  # The interfaces and the lab are its clients.
+            lower = [name for name in lower if not name.startswith(("interfaces", "lab"))]
         for module, line in _imports(path):
-            there = _package(module)
-            if there not in {None, here} | MAY_IMPORT[here]:
+            if _package(module) not in (None, here, *lower):
                 wrong.append(f"{_shown(path)}:{line}: {here} imports {module}")
 
     assert wrong == []
+
+
+def test_the_top_has_few_packages() -> None:
+    packages = {
+        path.parent.name for path in PACKAGE if path.name == "__init__.py" and path.parents[1] == ROOT / "farmd"
+    }
+
+    assert packages <= LAYERS.keys()
+    assert len(packages) <= 14
 
 
 def test_no_import_leads_back_to_its_module() -> None:
@@ -255,7 +211,7 @@ def test_every_package_is_in_the_plan() -> None:
     modules = {_module(path) for path in PACKAGE}
 
     assert {module for module in modules if _package(module) is None and not module.endswith("__init__")} == set()
-    assert set(MAY_IMPORT) - {_package(module) for module in modules} == set()
+    assert set(ORDER) - {_package(module) for module in modules} == set()
 
 
 def _types(path: Path) -> Iterator[tuple[str, int]]:
@@ -371,7 +327,7 @@ def test_light_modules_import_nothing_heavy(module: str) -> None:
 def test_a_start_loads_only_a_part_of_the_catalogue(module: str) -> None:
     code = f"import {module}, sys; print(*sys.modules)"
     loaded = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
-    files = [name for name in loaded.stdout.split() if name.startswith("farmd.findings.catalogue.")]
+    files = [name for name in loaded.stdout.split() if name.startswith("farmd.base.findings.catalogue.")]
 
     assert 0 < len(files) <= CATALOGUE_FILES_AT_START[module], files
 
@@ -538,6 +494,6 @@ def test_processes_of_ours_take_no_code_from_the_current_folder() -> None:
     assert {name for name, _ in calls} >= {
         "farmd/host/launch.py",
         "farmd/modules/commands/safekit",
-        "farmd/install/scripts/farmctl",
-        "farmd/install/units/farm-engine.service",
+        "farmd/control/install/scripts/farmctl",
+        "farmd/control/install/units/farm-engine.service",
     }, "the search finds each kind of call"

@@ -14,13 +14,13 @@ import pytest
 import typer.main
 
 from bench import figures
+from farmd.base.findings.catalogue import kinds_by_code
 from farmd.base.manual import title_of, topics
-from farmd.cli.command_line import build_app
 from farmd.config.app.reader import parse_app
 from farmd.config.farm.schema import FarmFile, known_keys, tables_of
 from farmd.config.module.reader import load_module
 from farmd.config.module.schema import ModuleFile
-from farmd.findings.catalogue import kinds_by_code
+from farmd.interfaces.cli.command_line import build_app
 from tests.servers.documents import ROOT, blocks
 
 MANUAL = [page for page in (ROOT / "docs").rglob("*.md") if page.parent.name != "design"]

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from farmd.base.net import certificates as issuing
-from farmd.joining import certificates
+from farmd.control.joining import certificates
 from farmd.modules.timers import TimerMachine, TimerMemory, agreed_time
 from farmd.modules.trial_record import TrialRecord
 

@@ -28,7 +28,7 @@ from farmd.config.farm.values import FarmConfig
 from farmd.model.cluster.view import NO_CONFIG, ConfigId, VoterSet
 
 if TYPE_CHECKING:
-    from farmd.filter.generations import Generations
+    from farmd.cluster.filter.generations import Generations
 
 
 @dataclass(frozen=True, slots=True)

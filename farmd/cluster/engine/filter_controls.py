@@ -16,11 +16,11 @@ from farmd.model.cluster.nodes import Role
 from farmd.model.network.rules import MAX_GROUPS
 
 if TYPE_CHECKING:
-    from farmd.filter.bitmaps import KernelBitmaps
-    from farmd.filter.generations import Generations
-    from farmd.filter.guard import KernelGuard
-    from farmd.filter.routes import KernelRoutes
-    from farmd.filter.syns import KernelSyns
+    from farmd.cluster.filter.bitmaps import KernelBitmaps
+    from farmd.cluster.filter.generations import Generations
+    from farmd.cluster.filter.guard import KernelGuard
+    from farmd.cluster.filter.routes import KernelRoutes
+    from farmd.cluster.filter.syns import KernelSyns
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +35,7 @@ class FilterControls:
     bitmap_of: BitmapOf = bitmap_of
     """Computes a node's bitmap from an owner map. With a filter, this is the faster version in C."""
     put_in_place: Callable[[], None] = lambda: None
-    """Attach the filter if it still waits (`farmd.filter.waiting`). Call it once it has our bitmaps and lease."""
+    """Attach the filter if it still waits (`filter.waiting`). Call it once it has our bitmaps and lease."""
     nat: Callable[[], None] | None = None
     """Keeps telling the filter which connections NAT passes on here; never returns."""
     is_unpinned: Callable[[int], bool] = lambda _: False
@@ -54,11 +54,11 @@ class FilterControls:
         if not config.filters:
             return cls._of_lone_fence(config) if config.me.role is Role.NODE else cls()
         from farmd.cluster.engine.nat import watch_for_ever
-        from farmd.filter import bitmaps, links, waiting
-        from farmd.filter.generations import Generations
-        from farmd.filter.guard import KernelGuard
-        from farmd.filter.routes import KernelRoutes
-        from farmd.filter.syns import KernelSyns
+        from farmd.cluster.filter import bitmaps, links, waiting
+        from farmd.cluster.filter.generations import Generations
+        from farmd.cluster.filter.guard import KernelGuard
+        from farmd.cluster.filter.routes import KernelRoutes
+        from farmd.cluster.filter.syns import KernelSyns
 
         refuse_time_namespace()
         pin_dir = waiting.newest_pin_dir(config.pin_dir)
@@ -77,8 +77,8 @@ class FilterControls:
 
     @classmethod
     def _of_lone_fence(cls, config: FarmConfig) -> Self:
-        """Open the controls of a fence without a filter (`farmd.filter.lone_fence`); empty if farmd has loaded none."""
-        from farmd.filter import bitmaps, lone_fence, waiting
+        """Open the controls of a fence without a filter (`filter.lone_fence`); empty if farmd has loaded none."""
+        from farmd.cluster.filter import bitmaps, lone_fence, waiting
 
         pin_dir = waiting.newest_pin_dir(config.pin_dir)
         if not lone_fence.is_pinned_in(pin_dir):

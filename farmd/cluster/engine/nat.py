@@ -13,9 +13,9 @@ from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
 from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
 from farmd.cluster.engine.settings.key_file import read_key_file
+from farmd.cluster.filter.hash import bucket_of
+from farmd.cluster.filter.sessions import ANYBODY, record_nat_connections
 from farmd.config.farm.values import FarmConfig
-from farmd.filter.hash import bucket_of
-from farmd.filter.sessions import ANYBODY, record_nat_connections
 from farmd.host.net.conntrack import forget, passed_on
 from farmd.model.cluster.view import Ballot
 from farmd.model.network.rules import ClientConnection, Protocol, RuleBook

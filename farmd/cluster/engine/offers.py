@@ -15,13 +15,13 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from farmd.base.errors import KernelError
+from farmd.base.findings.catalogue.engine import NEW_PORT_IN_USE, NEW_PORT_SILENT
+from farmd.base.findings.finding import Finding
 from farmd.cluster.engine.net.transport import Transport
 from farmd.cluster.engine.net.wire import Channel
 from farmd.cluster.engine.settings.engine_config import Endpoints, EngineConfig
 from farmd.cluster.protocol.core import Node
 from farmd.cluster.protocol.values.commands import Command
-from farmd.findings.catalogue.engine import NEW_PORT_IN_USE, NEW_PORT_SILENT
-from farmd.findings.finding import Finding
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.cluster.view import ConfigId
 

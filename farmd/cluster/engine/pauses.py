@@ -59,7 +59,7 @@ def watch_pauses() -> Callable[[], int]:
     """
     with suppress(OSError):
         if "kvm-clock" in _SOURCES.read_text().split():
-            from farmd.filter._libbpf import lib
+            from farmd.cluster.filter._libbpf import lib
 
             return PauseWatch(lib.farm_cycles).missed_ns
     return lambda: 0

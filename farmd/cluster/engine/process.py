@@ -25,6 +25,8 @@ from typing import Any
 from farmd import __version__
 from farmd.base.clock import boot_ns, suspended_ns
 from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue.engine import ENGINE_FAILED, UNKNOWN_ENGINE_CALL
+from farmd.base.findings.finding import Finding
 from farmd.base.forked import in_child
 from farmd.base.log import log
 from farmd.base.net.rpc import LineServer
@@ -79,8 +81,6 @@ from farmd.cluster.protocol.values.requests import Leave, Request
 from farmd.cluster.protocol.values.settings import FAR_NS
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
-from farmd.findings.catalogue.engine import ENGINE_FAILED, UNKNOWN_ENGINE_CALL
-from farmd.findings.finding import Finding
 from farmd.model.cluster.nodes import BootId, NodeId
 from farmd.model.cluster.unavailability import Unavailability
 from farmd.model.cluster.view import NO_BALLOT, ConfigId

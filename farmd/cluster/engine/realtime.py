@@ -13,8 +13,8 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from farmd.base.errors import reason
-from farmd.findings.catalogue.engine import ENGINE_OVERLOADED, MEMORY_NOT_LOCKED, NO_PRIORITY, NO_REAL_TIME
-from farmd.findings.finding import Finding
+from farmd.base.findings.catalogue.engine import ENGINE_OVERLOADED, MEMORY_NOT_LOCKED, NO_PRIORITY, NO_REAL_TIME
+from farmd.base.findings.finding import Finding
 from farmd.host.realtime import lock_memory, run_first, run_in_turn, wanted_ns
 
 _POLL_NS = 1_000_000_000

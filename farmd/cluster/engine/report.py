@@ -11,12 +11,12 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Annotated, Any, Self
 
+from farmd.base.findings.catalogue.engine import ENGINE_KINDS
+from farmd.base.findings.catalogue.network import ENGINE_WARNING
+from farmd.base.findings.finding import Finding
 from farmd.base.net.codec import FLAT, ROW, SPARSE, WireForm, WireName, partial_form
 from farmd.cluster.protocol.values.binary import read_voter_set, voter_set_text
 from farmd.cluster.protocol.values.commands import PeerStatus, VoterSetStatus
-from farmd.findings.catalogue.engine import ENGINE_KINDS
-from farmd.findings.catalogue.network import ENGINE_WARNING
-from farmd.findings.finding import Finding
 from farmd.model.cluster.bitmaps import Bitmaps
 from farmd.model.cluster.buckets import BITMAP_BYTES, bitmap_bytes
 from farmd.model.cluster.nodes import SILENT, BootId, MemberState, NodeId

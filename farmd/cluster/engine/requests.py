@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from farmd.base.findings.catalogue.engine import UNKNOWN_ENGINE_REQUEST
 from farmd.cluster.protocol.values.requests import Depart, Drain, GiveBucket, Leave, Ready, Request, SetWeight
-from farmd.findings.catalogue.engine import UNKNOWN_ENGINE_REQUEST
 from farmd.model.cluster.nodes import NodeId
 
 

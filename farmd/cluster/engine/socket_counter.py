@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from farmd.filter._libbpf import ffi, lib
+from farmd.cluster.filter._libbpf import ffi, lib
 from farmd.host.net import sockets
 from farmd.model.cluster.bitmaps import CLOSED, Bitmaps
 from farmd.model.cluster.buckets import BITMAP_BYTES, bitmap_bytes

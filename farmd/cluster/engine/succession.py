@@ -18,10 +18,10 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 
+from farmd.base.findings.catalogue.engine import ENGINE_NOT_REPLACED
 from farmd.base.net.rpc_format import Message
 from farmd.base.service_manager import notify_systemd
 from farmd.cluster.protocol.handover import Handover
-from farmd.findings.catalogue.engine import ENGINE_NOT_REPLACED
 
 OPTION = "--heir"
 """This option starts an engine as a successor. Its value is the descriptor of the socket to the predecessor."""

@@ -11,13 +11,13 @@ from pathlib import Path
 from farmd.base.errors import ConfigError, writing
 from farmd.base.files.durable import replace_file
 from farmd.base.files.user_tree import pinned_folder
+from farmd.base.findings.catalogue.keepalived import NOT_AN_IMPORT, OUTPUT_EXISTS
 from farmd.base.net.codec import from_json
 from farmd.config.keepalived.modules import Imported
 from farmd.config.keepalived.statements import LineFate
 from farmd.config.module.reader import MODULE_FILE, parse_module
 from farmd.config.module.writer import render_module
 from farmd.config.text_file import read_bytes
-from farmd.findings.catalogue.keepalived import NOT_AN_IMPORT, OUTPUT_EXISTS
 
 _FILE = "import.json"
 

@@ -21,14 +21,7 @@ from typing import Any
 
 from farmd.base.errors import BadRequest, ConfigError, FarmError, reason
 from farmd.base.files.durable import replace_file
-from farmd.base.forked import in_child
-from farmd.base.net.codec import from_json, to_json
-from farmd.config.mirror import exclusions
-from farmd.config.module.values import host_port
-from farmd.config.positions import ValidationError
-from farmd.config.store_url import check_place
-from farmd.config.toml_text import config_error, read_text
-from farmd.findings.catalogue.mirror_settings import (
+from farmd.base.findings.catalogue.mirror_settings import (
     BAD_SETTING,
     DIRECTORIES_OVERLAP,
     DIRECTORY_NAME_TAKEN,
@@ -45,7 +38,14 @@ from farmd.findings.catalogue.mirror_settings import (
     PATH_NOT_ABSOLUTE,
     WITNESS_NEEDS_KEYS,
 )
-from farmd.findings.finding import reworded
+from farmd.base.findings.finding import reworded
+from farmd.base.forked import in_child
+from farmd.base.net.codec import from_json, to_json
+from farmd.config.mirror import exclusions
+from farmd.config.module.values import host_port
+from farmd.config.positions import ValidationError
+from farmd.config.store_url import check_place
+from farmd.config.toml_text import config_error, read_text
 from farmd.model.cluster.nodes import NodeId
 
 FILE = "mirror.toml"

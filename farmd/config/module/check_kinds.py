@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Declares each kind of check once: its key in a `[[check]]`, its help, its valid targets and its defaults. Pure.
 
-A new kind needs an entry here, a probe in `farmd/checks/`, and that probe's line in `farmd/checks/kinds.py`.
+A new kind needs an entry here, a probe in `farmd/modules/checks/`, and that probe's line in
+`farmd/modules/checks/kinds.py`.
 """
 
 from __future__ import annotations

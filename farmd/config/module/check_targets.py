@@ -8,9 +8,9 @@ import socket
 from contextlib import suppress
 from ipaddress import ip_address
 
+from farmd.base.findings.catalogue.files import CHECK_HOST, CHECK_URL
+from farmd.base.findings.finding import Finding
 from farmd.config.module.values import CheckKind, ModuleCheck
-from farmd.findings.catalogue.files import CHECK_HOST, CHECK_URL
-from farmd.findings.finding import Finding
 
 _NAME = re.compile(r"([\w-]{1,63}\.)*(?!\d+\.?$)[\w-]{1,63}\.?")
 """A host's name. Its last label is not a number: that is a mistyped address."""

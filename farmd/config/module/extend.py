@@ -7,14 +7,14 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from farmd.base.findings.catalogue.operations import MODULE_EXISTS
+from farmd.base.findings.catalogue.restoring import TEMPLATE_HAS_NO_DATA
 from farmd.config.edit import Append, Remove, Set, edit, values_of
 from farmd.config.farm.schema import FarmFile
 from farmd.config.module.reader import MODULE_FILE, parse_module
 from farmd.config.module.values import TLS, CheckKind, ModuleConfig, ModuleMode, ModuleRule
 from farmd.config.schema_errors import read_shape
 from farmd.config.shared_paths import overlap
-from farmd.findings.catalogue.operations import MODULE_EXISTS
-from farmd.findings.catalogue.restoring import TEMPLATE_HAS_NO_DATA
 from farmd.model.network.rules import Affinity, Protocol
 
 

@@ -10,12 +10,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from farmd.base.errors import BadRequest, ConfigError, Problem
+from farmd.base.findings.catalogue.files import NAME_MALFORMED, NAME_RESERVED
 from farmd.config.edit import Remove, edit
 from farmd.config.module.reader import MODULE_FILE, load_module, plain_module
 from farmd.config.module.values import CheckKind, ModuleConfig
 from farmd.config.positions import ValidationError
 from farmd.config.text_file import encoding_of
-from farmd.findings.catalogue.files import NAME_MALFORMED, NAME_RESERVED
 from farmd.model.cluster.nodes import Role
 from farmd.model.network.rules import Protocol
 

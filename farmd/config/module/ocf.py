@@ -14,14 +14,14 @@ from xml.etree import ElementTree
 
 from farmd.base import programs
 from farmd.base.errors import reason
+from farmd.base.findings.catalogue import ocf as ocf_findings
+from farmd.base.findings.finding import Finding
 from farmd.base.packages import install_advice
 from farmd.base.phrases import last_line, listed, suggestion
 from farmd.base.privacy import private
 from farmd.config.durations import parse_seconds
 from farmd.config.module.values import ModuleConfig, OcfAgent
 from farmd.config.positions import EntryPart, ValidationError
-from farmd.findings.catalogue import ocf as ocf_findings
-from farmd.findings.finding import Finding
 
 SHIPPED = Path(__file__).parents[2] / "modules/ocf/shipped"
 """The folder of the agents of the provider `farmd`."""

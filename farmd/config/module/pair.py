@@ -16,16 +16,16 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from farmd.base.errors import Problem
-from farmd.base.phrases import in_bytes
-from farmd.config.farm.values import FarmConfig, Member
-from farmd.config.mirror.reader import Directory, MirrorConfig, check, overlap
-from farmd.config.module.values import ModuleConfig, PairConfig
-from farmd.findings.catalogue.mirror_changes import (
+from farmd.base.findings.catalogue.mirror_changes import (
     BOTH_NODES_REPLACED,
     IMAGE_CANNOT_SHRINK,
     MIRROR_SETTING_IS_FIXED,
     NODES_REORDERED,
 )
+from farmd.base.phrases import in_bytes
+from farmd.config.farm.values import FarmConfig, Member
+from farmd.config.mirror.reader import Directory, MirrorConfig, check, overlap
+from farmd.config.module.values import ModuleConfig, PairConfig
 from farmd.model.cluster.nodes import NodeId, Role
 from farmd.model.network.rules import at_port
 

@@ -2,7 +2,7 @@
 """Gives the keys of a module their effect behind a proxy, and finds those that cannot have it. Pure.
 
 A proxy takes the place of the application's rules, so each key that acts through a rule needs a decision here.
-`tests/unit/proxy/test_keys.py` lists that decision for every key of the schema.
+`tests/unit/modules/proxy/test_keys.py` lists that decision for every key of the schema.
 """
 
 from __future__ import annotations
@@ -10,9 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 
-from farmd.config.module.proxying import proxies_before
-from farmd.config.module.values import Balance, ModuleConfig, MoveConnections
-from farmd.findings.catalogue.proxy_keys import (
+from farmd.base.findings.catalogue.proxy_keys import (
     FIXED_BALANCE_IDLE,
     KEPT_CONNECTIONS_IDLE,
     LIMITS_OF_SITE_IDLE,
@@ -20,7 +18,9 @@ from farmd.findings.catalogue.proxy_keys import (
     LIMITS_WITHOUT_FILTER,
     VIP_WITHOUT_PROXY,
 )
-from farmd.findings.finding import Finding
+from farmd.base.findings.finding import Finding
+from farmd.config.module.proxying import proxies_before
+from farmd.config.module.values import Balance, ModuleConfig, MoveConnections
 from farmd.model.measured.traffic import WITH_SESSIONS
 from farmd.model.network.rules import Affinity
 from farmd.model.refusals import ConnectionLimits

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from farmd.base.findings.catalogue.reach import ALLOW_FROM_UNFIT, BAD_CLIENT
 from farmd.base.terminal import printable
 from farmd.config.edit import Remove, Set, edit, values_of
 from farmd.config.module.reader import MODULE_FILE
 from farmd.config.module.values import INNER_PORTS, ModuleConfig
-from farmd.findings.catalogue.reach import ALLOW_FROM_UNFIT, BAD_CLIENT
 from farmd.model.module_options import ReadyOptions
 from farmd.model.network.networks import network_text, pack_network
 from farmd.model.network.rules import Protocol, ports_text

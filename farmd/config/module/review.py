@@ -11,6 +11,8 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from farmd.base.errors import BadRequest, ConfigError, Problem, reason_and_file
+from farmd.base.findings.catalogue import files as file_findings
+from farmd.base.findings.finding import Finding, Severity
 from farmd.base.phrases import listed, suggestion
 from farmd.config.module.check_targets import target_fault
 from farmd.config.module.failover_rules import CLUSTER, REMOTE, parse_rules, resources_of
@@ -24,8 +26,6 @@ from farmd.config.positions import Place
 from farmd.config.safekit.package import is_package, load_package
 from farmd.config.text_file import decode_anyhow, odd_character, read_bytes
 from farmd.config.toml_text import config_error, read_text
-from farmd.findings.catalogue import files as file_findings
-from farmd.findings.finding import Finding, Severity
 
 Warn = Callable[[Finding], None]
 """A callback for warnings, which do not keep the module from running."""

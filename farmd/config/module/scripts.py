@@ -13,10 +13,10 @@ from difflib import get_close_matches
 from pathlib import Path
 
 from farmd.base import programs
+from farmd.base.findings.catalogue import files as file_findings
+from farmd.base.findings.finding import Finding
 from farmd.config.module.values import CheckKind, ModuleConfig, ModuleMode
 from farmd.config.text_file import decode_anyhow, encoding_of
-from farmd.findings.catalogue import files as file_findings
-from farmd.findings.finding import Finding
 
 _ALWAYS = ("start_both", "stop_both", "prestart", "poststop", "transition", "config", "postconfig")
 STANDBY = ("start_second", "stop_second")

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from farmd.base.errors import ConfigError, reason
 from farmd.base.files.user_tree import open_file, read_tree
+from farmd.base.findings.catalogue import files as file_findings
 from farmd.base.phrases import some_of
 from farmd.config.module.folder import plain_file
 from farmd.config.module.reader import MODULE_FILE
@@ -19,7 +20,6 @@ from farmd.config.module.scripts import convert_scripts
 from farmd.config.safekit.encoding import known_text
 from farmd.config.safekit.package import MACROS, USERCONFIG, in_utf8, is_package, read_macros, unpack, write_macros
 from farmd.config.text_file import read_bytes
-from farmd.findings.catalogue import files as file_findings
 
 PACKAGE_SUFFIX = ".safe"
 """The suffix of SafeKit's packages, and of the zips that `farmctl module package` writes."""

@@ -13,6 +13,14 @@ from pathlib import Path
 
 from farmd.base.errors import ConfigError, FarmError, writing
 from farmd.base.files.durable import exchange, replace_file, sync_folder, sync_tree
+from farmd.base.findings.catalogue.files import (
+    DATA_DIRECTORY_MISSING,
+    MODULE_NAMES_NO_NODE,
+    NO_EARLIER_VERSION,
+    NO_MODULE_IN_FOLDER,
+    UNIT_OF_OTHER_MODULE,
+)
+from farmd.base.findings.finding import reworded
 from farmd.config.edit import Set, edit
 from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig
@@ -26,14 +34,6 @@ from farmd.config.module.values import MIRROR_PORT
 from farmd.config.safekit.document import PORT_MACRO
 from farmd.config.safekit.package import is_package, read_macros, write_macros
 from farmd.config.toml_text import read_text, tables
-from farmd.findings.catalogue.files import (
-    DATA_DIRECTORY_MISSING,
-    MODULE_NAMES_NO_NODE,
-    NO_EARLIER_VERSION,
-    NO_MODULE_IN_FOLDER,
-    UNIT_OF_OTHER_MODULE,
-)
-from farmd.findings.finding import reworded
 
 KEPT = 3
 """How many earlier versions of a module are kept."""

@@ -457,7 +457,7 @@ class ModuleConfig:
     """The upload folders as module.toml names them. `upload_folders` has their full paths."""
     disposable: tuple[str, ...] = ()
     replicated: tuple[str, ...] = ()
-    """Both name a database by its port, and a stack's data as `farmd.compose.review` does."""
+    """Both name a database by its port, and a stack's data as `farmd.modules.compose.review` does."""
     allow_from: tuple[str, ...] | None = None
     """The networks that reach its ports beside the nodes; None if the key is missing. See `reach`."""
     client_limits: ConnectionLimits | None = None

@@ -19,12 +19,12 @@ from pathlib import Path, PurePosixPath
 
 from farmd.base.errors import ConfigError, reason
 from farmd.base.files.user_tree import create_file
+from farmd.base.findings.catalogue.files import NOT_A_MACRO
 from farmd.base.phrases import some_of
 from farmd.config.module.reader import MODULE_FILE
 from farmd.config.safekit.encoding import userconfig_text
 from farmd.config.safekit.reader import SafeModule, parse_userconfig
 from farmd.config.text_file import decode_anyhow, read_bytes
-from farmd.findings.catalogue.files import NOT_A_MACRO
 
 USERCONFIG = "conf/userconfig.xml"
 MACROS = "macros.json"

@@ -9,9 +9,9 @@ import time
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import Any
 
-from farmd.access.authenticator import Authenticator
 from farmd.base.errors import FarmError, NotFound
 from farmd.config.farm.values import FarmConfig
+from farmd.control.access.authenticator import Authenticator
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.merged_list import COMPARE_S, MergedList
 from farmd.model.cluster.nodes import NodeId

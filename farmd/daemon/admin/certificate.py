@@ -13,16 +13,16 @@ from functools import partial
 
 from farmd.base.clock import CLOCK_SET
 from farmd.base.errors import writing
+from farmd.base.findings.catalogue.admin import CERTIFICATE_INVALID, CERTIFICATE_KEY_DIFFERS
+from farmd.base.findings.catalogue.configuration import AUTHORITY_EXPIRES, CONSOLE_CERTIFICATE_EXPIRES
 from farmd.base.places import CERTIFICATE, KEY, NAMED, NAMED_KEY
 from farmd.config.farm.values import FarmConfig
+from farmd.control.joining import certificates, founding
+from farmd.control.revisions.files import AUTHORITY, AUTHORITY_KEY
 from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
-from farmd.findings.catalogue.admin import CERTIFICATE_INVALID, CERTIFICATE_KEY_DIFFERS
-from farmd.findings.catalogue.configuration import AUTHORITY_EXPIRES, CONSOLE_CERTIFICATE_EXPIRES
-from farmd.joining import certificates, founding
 from farmd.model.answers import Operation
 from farmd.model.plans import ChangePlan, PlanStep
-from farmd.revisions.files import AUTHORITY, AUTHORITY_KEY
 
 _WARNED_DAYS = 30
 _ENDING = {AUTHORITY: AUTHORITY_EXPIRES, NAMED: CONSOLE_CERTIFICATE_EXPIRES}

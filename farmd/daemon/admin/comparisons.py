@@ -15,15 +15,15 @@ from typing import cast
 
 from farmd.base.errors import FarmError
 from farmd.base.files.state_file import StateFile
+from farmd.base.findings.catalogue.comparisons import REPLICAS_NOT_COMPARED
 from farmd.base.phrases import duration
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
-from farmd.diagnosis import ClusterDiagnosis
-from farmd.diagnosis.links import UNDER_WAY
-from farmd.findings.catalogue.comparisons import REPLICAS_NOT_COMPARED
 from farmd.mirror.connection.agent_calls import VerbOptions
 from farmd.model.cluster.nodes import MemberState
 from farmd.model.mirror.agent_status import AgentStatus
+from farmd.status.diagnosis import ClusterDiagnosis
+from farmd.status.diagnosis.links import UNDER_WAY
 
 _NIGHT_HOURS = range(4, 6)
 """Local time, after the backups' usual 03:00."""

@@ -8,20 +8,20 @@ from typing import Any
 
 from starlette.requests import Request
 
+from farmd.base.findings.catalogue.admin import NO_SUCH_OPERATION
 from farmd.config.farm.values import FarmConfig
+from farmd.control.operations.book import line_text
+from farmd.control.operations.record import OperationLog
 from farmd.daemon.admin.operations import Operations
 from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.controller import Controller
 from farmd.daemon.runtime.routes import ApiRoute, NoBody
-from farmd.findings.catalogue.admin import NO_SUCH_OPERATION
 from farmd.host.launch import Launcher
 from farmd.model.answers import Operation
 from farmd.model.operations import OperationRecord
 from farmd.model.plans import Consent
 from farmd.model.rolling import DRAIN_S, ModuleRollOrder
 from farmd.model.runtime.callers import AccessRole
-from farmd.operations.book import line_text
-from farmd.operations.record import OperationLog
 
 _JOBS = {"removal": "removal", "checkup": "checkup", "restart": "restart"}
 
@@ -52,7 +52,9 @@ class ConsoleJobRoutes(Controller):
     async def _examine(self, body: NoBody) -> Operation:
         """Start `farmctl doctor` on this node in the background."""
         words = ["doctor", "--config", str(self._config.path)]
-        await self._launcher.detach("farm-checkup", "farmd.cli", words, self._config.state_dir / "checkup.txt")
+        await self._launcher.detach(
+            "farm-checkup", "farmd.interfaces.cli", words, self._config.state_dir / "checkup.txt"
+        )
         return Operation(accepted=True, text=f"{self._config.me.name} is being examined")
 
     async def _restart(

@@ -20,6 +20,19 @@ from starlette.requests import Request
 from farmd.base.clock import utc_text
 from farmd.base.errors import FarmError
 from farmd.base.files.state_file import StateFile
+from farmd.base.findings.catalogue.admin import (
+    DRILL_FAILED,
+    DRILL_FIREWALL,
+    DRILL_MODULE_FAILED,
+    DRILL_NO_ANSWER,
+    DRILL_NO_STANDBY,
+    DRILL_NOT_SERVING,
+    DRILL_NOT_TIMED,
+    DRILL_RUNNING,
+    DRILL_TIMED_OUT,
+    STANDBY_HAS_ERROR,
+)
+from farmd.base.findings.catalogue.modules import STANDBY_TEST_FAILED
 from farmd.base.phrases import listed, state_word
 from farmd.base.privacy import with_private_query
 from farmd.base.tasks import Tasks
@@ -32,19 +45,6 @@ from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
-from farmd.findings.catalogue.admin import (
-    DRILL_FAILED,
-    DRILL_FIREWALL,
-    DRILL_MODULE_FAILED,
-    DRILL_NO_ANSWER,
-    DRILL_NO_STANDBY,
-    DRILL_NOT_SERVING,
-    DRILL_NOT_TIMED,
-    DRILL_RUNNING,
-    DRILL_TIMED_OUT,
-    STANDBY_HAS_ERROR,
-)
-from farmd.findings.catalogue.modules import STANDBY_TEST_FAILED
 from farmd.model.answers import DrillData, ModuleData, Operation, TimedSwapData, TrialData
 from farmd.model.libvirt_needs import GuestStanding
 from farmd.model.runtime.callers import AccessRole, Caller

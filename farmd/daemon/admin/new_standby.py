@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Gives each mirror whose primary is this node a new standby when it needs one, and says what that waits for.
 
-`farmd.daemon.policy.new_standby` decides, and `farmd.operations.new_standby` does the work.
+`farmd.daemon.policy.new_standby` decides, and `farmd.control.operations.new_standby` does the work.
 """
 
 from __future__ import annotations
@@ -15,6 +15,9 @@ from dataclasses import dataclass, replace
 from typing import Protocol
 
 from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue import spares as findings
+from farmd.base.findings.catalogue.module_commands import NOT_A_MIRROR_MODULE
+from farmd.base.findings.finding import Finding
 from farmd.base.net.codec import from_json
 from farmd.base.phrases import duration
 from farmd.client import module_path
@@ -30,9 +33,6 @@ from farmd.daemon.policy.new_standby import Decision, FailedAttempt, Hold, Mirro
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
-from farmd.findings.catalogue import spares as findings
-from farmd.findings.catalogue.module_commands import NOT_A_MIRROR_MODULE
-from farmd.findings.finding import Finding
 from farmd.model.answers import Operation
 from farmd.model.new_standby import BY_ITSELF, NEW_STANDBY, SpareLack, SpareNeeds, StandbyOrder
 from farmd.model.operations import IN_LINE, OperationPhase, OperationRecord

@@ -3,15 +3,15 @@
 
 from __future__ import annotations
 
+from farmd.base.findings.catalogue.notes import NO_BACKUP, NOBODY_TOLD
+from farmd.base.findings.finding import Finding
 from farmd.base.phrases import some_of
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import ModuleConfig
 from farmd.daemon.runtime.controller import Controller, ControllerStatus
-from farmd.findings.catalogue.notes import NO_BACKUP, NOBODY_TOLD
-from farmd.findings.finding import Finding
 from farmd.host import root_mail
 from farmd.host.launch import Launcher
-from farmd.stories.notice import goes_to_root
+from farmd.status.stories.notice import goes_to_root
 
 
 class StatusNotes(Controller):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The API routes for signing in with a company account by OpenID Connect. See `farmd.access.openid`."""
+"""The API routes for signing in with a company account by OpenID Connect. See `farmd.control.access.openid`."""
 
 from __future__ import annotations
 
@@ -13,20 +13,20 @@ from typing import Any
 
 from starlette.requests import Request
 
-from farmd.access import openid, owners
-from farmd.access.authenticator import Authenticator
-from farmd.access.openid import OpenIdProvider, Person
-from farmd.access.owners import Ownerships
-from farmd.access.tries import LoginTries
 from farmd.base.errors import FarmError, reason, writing
 from farmd.base.files.durable import replace_file
+from farmd.base.findings.catalogue.admin import LOGIN_FROM_ELSEWHERE, NO_OPENID_PROVIDER
+from farmd.base.findings.catalogue.other_systems import OWNERS_UNREADABLE
 from farmd.base.net.codec import to_json
+from farmd.control.access import openid, owners
+from farmd.control.access.authenticator import Authenticator
+from farmd.control.access.openid import OpenIdProvider, Person
+from farmd.control.access.owners import Ownerships
+from farmd.control.access.tries import LoginTries
 from farmd.daemon.runtime.controller import Controller, EmitEvent
 from farmd.daemon.runtime.merged_list import ListBody
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
-from farmd.findings.catalogue.admin import LOGIN_FROM_ELSEWHERE, NO_OPENID_PROVIDER
-from farmd.findings.catalogue.other_systems import OWNERS_UNREADABLE
 from farmd.model.runtime.callers import AccessRole
 
 OWNERS = "openid-owners.json"

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """farmd's part in planned operations: the lock, the line, the copies of the records, and the process of the steps.
 
-`farmd.operations.book` has the rules, and `farmd.operations.runner` is the other end.
+`farmd.control.operations.book` has the rules, and `farmd.control.operations.runner` is the other end.
 """
 
 from __future__ import annotations
@@ -20,34 +20,34 @@ from starlette.requests import Request
 
 from farmd.base.errors import BadRequest, FarmError, PeerError, Refused, TimedOut, writing
 from farmd.base.files.state_file import StateFile
+from farmd.base.findings.catalogue import runner
+from farmd.base.findings.catalogue.api import ROLE_TOO_LOW
+from farmd.base.findings.catalogue.patching import PATCH_RUNS
+from farmd.base.findings.catalogue.revisions import CHANGE_UNDER_WAY
+from farmd.base.findings.consent import require_consent
+from farmd.base.findings.finding import Finding
 from farmd.base.net.codec import from_json, to_json
 from farmd.base.terminal import printable
 from farmd.base.waiting import in_loose_thread
 from farmd.config.farm.values import FarmConfig
+from farmd.control.operations import book
+from farmd.control.operations.clients import Clients
+from farmd.control.operations.kinds import load_kind
+from farmd.control.operations.progress import UNREACHED, Progress
+from farmd.control.operations.record import OperationLog, append_step, cancel_file, is_operation_running, steps_file
+from farmd.control.operations.runner import end_by_error, end_by_request
 from farmd.daemon.admin.former_records import former_deployments
 from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute, Query
-from farmd.findings.catalogue import runner
-from farmd.findings.catalogue.api import ROLE_TOO_LOW
-from farmd.findings.catalogue.patching import PATCH_RUNS
-from farmd.findings.catalogue.revisions import CHANGE_UNDER_WAY
-from farmd.findings.consent import require_consent
-from farmd.findings.finding import Finding
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.operations import IN_LINE, STEP_S, OperationPhase, OperationProgress, OperationRecord
 from farmd.model.plans import ChangePlan, Consent
 from farmd.model.runtime.callers import AccessRole, Caller
-from farmd.operations import book
-from farmd.operations.clients import Clients
-from farmd.operations.kinds import load_kind
-from farmd.operations.progress import UNREACHED, Progress
-from farmd.operations.record import OperationLog, append_step, cancel_file, is_operation_running, steps_file
-from farmd.operations.runner import end_by_error, end_by_request
 
-_PROCESS = LastingProcess("farm-operation", "farmd.operations", ())
+_PROCESS = LastingProcess("farm-operation", "farmd.control.operations", ())
 _LATEST_LOGS = {"upgrade": "upgrade/progress", "remove": "removal.txt", "restart": "restart.txt"}
 """Links in the state folder to a kind's latest log. The console reads them."""
 _RUNNING_S, _STOPPED_S = 2.0, 30.0

@@ -14,18 +14,18 @@ from starlette.requests import Request
 
 from farmd.base.clock import boot_id, utc_text
 from farmd.base.errors import writing
+from farmd.base.findings.catalogue import patching
 from farmd.config.farm.values import FarmConfig
+from farmd.control.operations.record import OperationLog, text_in
 from farmd.daemon.admin.former_records import former_patch
 from farmd.daemon.admin.operations import Operations
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.routes import ApiRoute, Query
-from farmd.findings.catalogue import patching
 from farmd.host.launch import LastingProcess, Launcher, SystemdUnits
 from farmd.model.answers import Operation
 from farmd.model.operations import OperationPhase
 from farmd.model.patching import PatchData, PatchJobData
 from farmd.model.runtime.callers import AccessRole
-from farmd.operations.record import OperationLog, text_in
 
 _JOB = LastingProcess("farm-patch-job", "farmd.host.recorded_command", ())
 _KEPT_S = 90 * 24 * 3600

@@ -14,12 +14,12 @@ from enum import Enum, auto
 from typing import Any
 
 from farmd.base.errors import FarmError, Refused
+from farmd.base.findings.catalogue.updates import MIRROR_OUTDATED
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules.manager import ModuleManager
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.events import command_context
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.findings.catalogue.updates import MIRROR_OUTDATED
 from farmd.model.mirror.agent_status import AgentStatus
 from farmd.model.runtime.events import ModuleEventType
 

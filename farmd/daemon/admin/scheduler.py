@@ -19,19 +19,19 @@ from typing import Any
 
 from starlette.requests import Request
 
-from farmd.access.accounts import Accounts
 from farmd.base.clock import seconds_until, utc_of_s
 from farmd.base.errors import FarmError
 from farmd.base.files.state_file import StateFile
+from farmd.base.findings.catalogue.admin import NOT_PLANNED, TOO_MANY_PLANNED
+from farmd.base.findings.catalogue.api import NOT_A_TIME
+from farmd.base.findings.catalogue.orders import NOT_FOR_LATER
+from farmd.base.findings.orders import ApiCall, ChangeOrder
 from farmd.base.net.codec import from_json
 from farmd.config.farm.values import FarmConfig
+from farmd.control.access.accounts import Accounts
 from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.findings.catalogue.admin import NOT_PLANNED, TOO_MANY_PLANNED
-from farmd.findings.catalogue.api import NOT_A_TIME
-from farmd.findings.catalogue.orders import NOT_FOR_LATER
-from farmd.findings.orders import ApiCall, ChangeOrder
 from farmd.model.answers import Operation, PlannedData
 from farmd.model.plans import ChangePlan, Consent, PlanStep
 from farmd.model.runtime.callers import AccessRole, Caller

@@ -11,17 +11,17 @@ from typing import Any
 
 from starlette.requests import Request
 
-from farmd.access import signouts
-from farmd.access.authenticator import Authenticator
-from farmd.access.signouts import SignOuts
-from farmd.access.tries import FailedLogins, LoginTries
 from farmd.base.errors import BadRequest, reason
+from farmd.base.findings.catalogue.admin import NO_SESSION, WRONG_PASSWORD
+from farmd.base.findings.catalogue.api import VALUE_MISSING
+from farmd.control.access import signouts
+from farmd.control.access.authenticator import Authenticator
+from farmd.control.access.signouts import SignOuts
+from farmd.control.access.tries import FailedLogins, LoginTries
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.merged_list import COMPARE_S, ListBody, ListFormat, MergedList
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
-from farmd.findings.catalogue.admin import NO_SESSION, WRONG_PASSWORD
-from farmd.findings.catalogue.api import VALUE_MISSING
 from farmd.model.answers import Operation
 from farmd.model.runtime.callers import AccessRole
 

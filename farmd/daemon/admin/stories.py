@@ -18,6 +18,14 @@ from starlette.requests import Request
 from farmd.base.clock import utc_text
 from farmd.base.errors import FarmError, NotPermitted, reason
 from farmd.base.files.durable import replace_file
+from farmd.base.findings.catalogue.admin import (
+    NO_SUCH_STORY,
+    NOTIFICATION_FAILED,
+    NOTIFICATION_TEST_FAILED,
+    NOTIFY_NOT_CONFIGURED,
+    ROOT_MAIL_NOT_SENT,
+)
+from farmd.base.findings.catalogue.other_systems import RECIPIENTS_REFUSED
 from farmd.client import Answer
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
@@ -25,18 +33,10 @@ from farmd.daemon.runtime.context import DaemonContext
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, ControllerStatus, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute, NoBody, Query
-from farmd.diagnosis import ClusterDiagnosis, Impact, ServiceState, diagnose, echoes, nodes_to_ask
-from farmd.findings.catalogue.admin import (
-    NO_SUCH_STORY,
-    NOTIFICATION_FAILED,
-    NOTIFICATION_TEST_FAILED,
-    NOTIFY_NOT_CONFIGURED,
-    ROOT_MAIL_NOT_SENT,
-)
-from farmd.findings.catalogue.other_systems import RECIPIENTS_REFUSED
 from farmd.host import root_mail
 from farmd.host.processes import up_since_ms
 from farmd.model.answers import EventData, FarmStatus, Operation, TestimonyData
+from farmd.model.cluster.asking import nodes_to_ask
 from farmd.model.plans import ChangePlan, PlanStep
 from farmd.model.runtime.events import EventType, MirrorEventType, ModuleEventType
 from farmd.model.storydata import (
@@ -51,13 +51,14 @@ from farmd.model.storydata import (
     text_of,
     with_sentences,
 )
-from farmd.stories.book import BEFORE_MS, LEAVES, LONGEST_MS, QUIET_MS, Draft, StoryBook, has_gone_again
-from farmd.stories.changes import VerdictChange, open_faults
-from farmd.stories.facts import facts_of, plain_facts
-from farmd.stories.moments import FarmNames, Moment, moments_of, utc_ms, utc_of_ms
-from farmd.stories.notice import goes_to_root, mail_for_root, send
-from farmd.stories.sentence import after_start, codes_of, compose, news
-from farmd.stories.timeline import silence, timeline
+from farmd.status.diagnosis import ClusterDiagnosis, Impact, ServiceState, diagnose, echoes
+from farmd.status.stories.book import BEFORE_MS, LEAVES, LONGEST_MS, QUIET_MS, Draft, StoryBook, has_gone_again
+from farmd.status.stories.changes import VerdictChange, open_faults
+from farmd.status.stories.facts import facts_of, plain_facts
+from farmd.status.stories.moments import FarmNames, Moment, moments_of, utc_ms, utc_of_ms
+from farmd.status.stories.notice import goes_to_root, mail_for_root, send
+from farmd.status.stories.sentence import after_start, codes_of, compose, news
+from farmd.status.stories.timeline import silence, timeline
 
 _POLL_S = 0.5
 """Seconds between checks while a story is open."""

@@ -76,7 +76,7 @@ class SupportRoutes(Controller):
         )
         self._server = server
         self._nodes = nodes
-        farmctl = [sys.executable, "-P", "-m", "farmd.cli"]
+        farmctl = [sys.executable, "-P", "-m", "farmd.interfaces.cli"]
         self._commands = {name: [*farmctl, "--socket", str(api_socket), *_FARMCTL[name].split()] for name in _FARMCTL}
         self._commands["doctor.txt"] = [*farmctl, "doctor", "--config", str(farm_toml)]
         self._commands |= {name: line.split() for name, line in _SYSTEM.items()}

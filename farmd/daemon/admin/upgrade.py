@@ -21,25 +21,25 @@ from starlette.requests import Request
 from farmd import __version__
 from farmd.base.clock import utc_of_s
 from farmd.base.errors import writing
-from farmd.daemon.admin.operations import Operations
-from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
-from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
-from farmd.daemon.runtime.routes import ApiRoute
-from farmd.findings.catalogue.admin import (
+from farmd.base.findings.catalogue.admin import (
     NOT_INSTALLED_FROM_PACKAGE,
     PACKAGE_DAMAGED,
     PACKAGE_DOES_NOT_FIT,
     UPGRADE_FAILED,
     UPGRADE_RUNNING,
 )
-from farmd.findings.catalogue.api import DATA_NOT_BASE64, OFFSET_OUT_OF_RANGE
-from farmd.findings.catalogue.tools import NO_NODES_TO_ASK
+from farmd.base.findings.catalogue.api import DATA_NOT_BASE64, OFFSET_OUT_OF_RANGE
+from farmd.base.findings.catalogue.tools import NO_NODES_TO_ASK
+from farmd.control.install import layout, package
+from farmd.control.install.layout import Kind
+from farmd.control.operations.record import OperationLog, is_operation_running, text_in
+from farmd.daemon.admin.operations import Operations
+from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
+from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
+from farmd.daemon.runtime.routes import ApiRoute
 from farmd.host import command, systemd
-from farmd.install import layout, package
-from farmd.install.layout import Kind
 from farmd.model.operations import UpgradeOrder
 from farmd.model.plans import ChangePlan, Consent, PlanStep
-from farmd.operations.record import OperationLog, is_operation_running, text_in
 
 _SCRIPT = layout.HOME / "upgrade-server"
 _SUMS = Path("/var/lib/dpkg/info/farmd.md5sums")

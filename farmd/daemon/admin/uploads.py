@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Receives applications' archives, and begins their deployments. These are the only routes for an application's token.
 
-farmd only stores an archive. The operation (`farmd.operations.apps.deploy`) unpacks it, once all of it has arrived.
+farmd only stores an archive. The operation (`farmd.control.operations.apps.deploy`) unpacks it, once all of it has
+arrived.
 """
 
 from __future__ import annotations
@@ -16,6 +17,8 @@ from typing import Any, Literal
 from starlette.requests import ClientDisconnect, Request
 
 from farmd.base.errors import writing
+from farmd.base.findings.catalogue import uploads
+from farmd.base.findings.catalogue.accounts import NOT_AN_APPLICATION
 from farmd.base.phrases import in_bytes
 from farmd.base.privacy import unmarked
 from farmd.base.terminal import map_texts, printable_line
@@ -24,8 +27,6 @@ from farmd.config.app.value_types import is_app_name
 from farmd.daemon.admin.operations import Operations
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.routes import ApiRoute, Query
-from farmd.findings.catalogue import uploads
-from farmd.findings.catalogue.accounts import NOT_AN_APPLICATION
 from farmd.model.answers import Operation, StepData
 from farmd.model.operations import OperationPhase, OperationRecord
 from farmd.model.rolling import APP_CHECK_S, ReleaseOrder
@@ -86,8 +87,8 @@ class Uploads(Controller):
 
     async def _receive(self, request: Request, application: str) -> UploadedDeploymentData:
         """Store the archive that is the request's body, and begin to deploy it."""
-        from farmd.operations.apps.deploy import AppOrder  # Most nodes never need these.
-        from farmd.operations.compose.deploy import StackOrder
+        from farmd.control.operations.apps.deploy import AppOrder  # Most nodes never need these.
+        from farmd.control.operations.compose.deploy import StackOrder
 
         release, caller = _release_order(request), request.state.caller
         length = request.headers.get("content-length", "")

@@ -12,19 +12,19 @@ from typing import Any
 
 from starlette.requests import Request
 
-from farmd.access import accounts, secrets
-from farmd.access.accounts import Account, Accounts, TokenLimits
-from farmd.access.authenticator import Authenticator, token_text
 from farmd.base.clock import utc_of_s
 from farmd.base.errors import BadRequest, reason
+from farmd.base.findings.catalogue.accounts import LAST_ADMIN
+from farmd.base.findings.catalogue.api import NOT_A_ROLE, OUT_OF_RANGE, VALUE_MISSING
 from farmd.config.durations import MAX_S
+from farmd.control.access import accounts, secrets
+from farmd.control.access.accounts import Account, Accounts, TokenLimits
+from farmd.control.access.authenticator import Authenticator, token_text
 from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.controller import Controller, EmitEvent
 from farmd.daemon.runtime.merged_list import ListBody, ListFormat, MergedList
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
-from farmd.findings.catalogue.accounts import LAST_ADMIN
-from farmd.findings.catalogue.api import NOT_A_ROLE, OUT_OF_RANGE, VALUE_MISSING
 from farmd.model.answers import Operation
 from farmd.model.plans import ChangePlan, PlanStep, Risk
 from farmd.model.runtime.callers import AccessRole

@@ -20,6 +20,10 @@ from typing import Any
 from farmd.base.clock import utc_text
 from farmd.base.errors import FarmError
 from farmd.base.files.state_file import StateFile
+from farmd.base.findings.catalogue.api import WRONG_TYPE
+from farmd.base.findings.catalogue.health import SERVICE_DOWN, SERVICE_STARTING
+from farmd.base.findings.catalogue.traffic import MODULE_UNSERVED
+from farmd.base.findings.catalogue.unasked import NODE_UNASKED
 from farmd.base.net.codec import from_json, to_json
 from farmd.base.waiting import to_next
 from farmd.cluster.engine.settings.engine_config import TRAFFIC_WANTED, VOTE_WANTED
@@ -28,15 +32,12 @@ from farmd.daemon.admin.stories import Stories, diagnose_cluster
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute, NoBody
-from farmd.diagnosis import ClusterDiagnosis, ServiceState, diagnose, nodes_to_ask
-from farmd.findings.catalogue.api import WRONG_TYPE
-from farmd.findings.catalogue.health import SERVICE_DOWN, SERVICE_STARTING
-from farmd.findings.catalogue.traffic import MODULE_UNSERVED
-from farmd.findings.catalogue.unasked import NODE_UNASKED
 from farmd.model.answers import CauseData, ClusterVerdict, FarmStatus, Operation
+from farmd.model.cluster.asking import nodes_to_ask
 from farmd.model.cluster.nodes import Role
 from farmd.model.gaps import PLANNED_S
-from farmd.stories.changes import ToldFaults, VerdictWatch
+from farmd.status.diagnosis import ClusterDiagnosis, ServiceState, diagnose
+from farmd.status.stories.changes import ToldFaults, VerdictWatch
 
 _CALM_S = 2.0
 """Pause before each step: a failover goes first, and a burst of events causes only one step."""

@@ -8,20 +8,20 @@ from collections.abc import Mapping, Sequence
 from typing import cast
 
 from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue.leaving import REMOVED_NODE_STAYS_OUT
+from farmd.base.findings.catalogue.member_commands import HAS_LEFT, NOT_IN_A_CLUSTER
+from farmd.base.findings.catalogue.members import SELF_LEFT
+from farmd.control.revisions.archive import RevisionArchive
+from farmd.control.revisions.folder import saved_edit_advice
 from farmd.daemon.runtime.change_route import Prepared
 from farmd.daemon.runtime.context import DaemonLifetime
 from farmd.daemon.runtime.controller import ControllerStatus
-from farmd.diagnosis import diagnose
-from farmd.findings.catalogue.leaving import REMOVED_NODE_STAYS_OUT
-from farmd.findings.catalogue.member_commands import HAS_LEFT, NOT_IN_A_CLUSTER
-from farmd.findings.catalogue.members import SELF_LEFT
 from farmd.model.answers import Counters, EventList, FarmStatus, LeaseData, Operation, PredictionData
 from farmd.model.cluster.nodes import MemberChange
 from farmd.model.explanation import Explanation
 from farmd.model.network.question import Question
 from farmd.model.plans import ChangePlan, PlanStep
-from farmd.revisions.archive import RevisionArchive
-from farmd.revisions.folder import saved_edit_advice
+from farmd.status.diagnosis import diagnose
 
 
 class ServerBackend:

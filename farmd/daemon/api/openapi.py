@@ -14,10 +14,10 @@ from pathlib import Path
 from typing import Any, NotRequired, get_args, get_origin, get_type_hints, is_typeddict
 
 from farmd import __version__
+from farmd.base.findings.catalogue import kinds_by_code
 from farmd.config.toml_text import tables
 from farmd.daemon.runtime.change_route import ChangeRoute
 from farmd.daemon.runtime.routes import ApiRoute, NoBody, fields_of
-from farmd.findings.catalogue import kinds_by_code
 from farmd.model import answers, explanation, refusals, rolling, storydata
 
 _ERROR = "Error"

@@ -6,19 +6,19 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from farmd.base.errors import FarmError
-from farmd.config.farm.values import Delivery, FarmConfig
-from farmd.daemon.api.health_server import HealthChecks, HealthServer, drop_inherited
-from farmd.daemon.runtime.context import Ending
-from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
-from farmd.findings.catalogue.network import (
+from farmd.base.findings.catalogue.network import (
     HEALTH_URLS_UNAVAILABLE,
     HEALTH_URLS_UNAVAILABLE_TO_BALANCER,
     METRICS_UNAVAILABLE,
 )
-from farmd.findings.finding import parts_of
+from farmd.base.findings.finding import parts_of
+from farmd.config.farm.values import Delivery, FarmConfig
+from farmd.daemon.api.health_server import HealthChecks, HealthServer, drop_inherited
+from farmd.daemon.runtime.context import Ending
+from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
 
 if TYPE_CHECKING:
-    from farmd.metrics.server import MetricsServer
+    from farmd.status.metrics.server import MetricsServer
 
 
 class MonitoringPorts(Controller):
@@ -62,7 +62,7 @@ class MonitoringPorts(Controller):
     async def _serve_metrics(self) -> None:
         """Start the metrics server if farm.toml asks for one and it is not running yet."""
         if self._config.metrics is not None and self._metrics is None:
-            from farmd.metrics.serve import serve  # Slow to import, and only some farms want metrics.
+            from farmd.status.metrics.serve import serve  # Slow to import, and only some farms want metrics.
 
             self._metrics = await serve(self._config)
 

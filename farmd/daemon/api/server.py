@@ -2,7 +2,7 @@
 """The local API: HTTP/1.1 and JSON, the shapes of `farmd.model.answers`. Knows nothing of how farmd works inside.
 
 Programs that may open the local socket may do everything; the socket's mode is the permission (see
-`unix_socket`). Callers by the network's socket may do what the role of their pass allows (`farmd.access`).
+`unix_socket`). Callers by the network's socket may do what the role of their pass allows (`farmd.control.access`).
 """
 
 from __future__ import annotations
@@ -25,19 +25,10 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from farmd.access import passes
-from farmd.access.authenticator import Authenticator
 from farmd.base.envelope import envelope, error_data
 from farmd.base.errors import ConfigError, FarmError
-from farmd.base.privacy import CLOSE, OPEN, hide_private, with_private_causes
-from farmd.daemon.api.backend import ServerBackend
-from farmd.daemon.api.openapi import describe
-from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
-from farmd.daemon.runtime.controller import EmitEvent
-from farmd.daemon.runtime.events import command_context
-from farmd.daemon.runtime.routes import ApiRoute, NoBody, Query
-from farmd.findings.catalogue.accounts import RIGHTS_CHANGED, TOKEN_ONLY_DEPLOYS
-from farmd.findings.catalogue.api import (
+from farmd.base.findings.catalogue.accounts import RIGHTS_CHANGED, TOKEN_ONLY_DEPLOYS
+from farmd.base.findings.catalogue.api import (
     ALONE_NEEDS_ADMIN,
     BODY_WITHOUT_LENGTH,
     CLIENT_MISSING,
@@ -56,6 +47,15 @@ from farmd.findings.catalogue.api import (
     WITHIN_OUT_OF_RANGE,
     WRONG_METHOD,
 )
+from farmd.base.privacy import CLOSE, OPEN, hide_private, with_private_causes
+from farmd.control.access import passes
+from farmd.control.access.authenticator import Authenticator
+from farmd.daemon.api.backend import ServerBackend
+from farmd.daemon.api.openapi import describe
+from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
+from farmd.daemon.runtime.controller import EmitEvent
+from farmd.daemon.runtime.events import command_context
+from farmd.daemon.runtime.routes import ApiRoute, NoBody, Query
 from farmd.model.answers import EventList, PredictionData
 from farmd.model.cluster.nodes import LEAVE_WITHIN_S, MAX_WEIGHT, MemberChange
 from farmd.model.explanation import Explanation

@@ -17,10 +17,10 @@ from starlette.types import ASGIApp
 
 from farmd.base.errors import FarmError, reason
 from farmd.base.files.handles import scoped
+from farmd.base.findings.catalogue.api import API_SOCKET_NOT_MADE
+from farmd.base.findings.catalogue.tools import API_SOCKET_BLOCKED, API_SOCKET_IN_USE
 from farmd.base.net.accepting import BACKLOG
 from farmd.base.net.httpd import ClientLimits, HttpServer, inherited, pass_on, passed_on
-from farmd.findings.catalogue.api import API_SOCKET_NOT_MADE
-from farmd.findings.catalogue.tools import API_SOCKET_BLOCKED, API_SOCKET_IN_USE
 
 OWN = 0o117
 """The umask of a socket for root and its group."""

@@ -5,12 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 
-from farmd.base.phrases import listed
-from farmd.cluster.engine.config_store import ConfigStore
-from farmd.cluster.engine.settings.fingerprint import needing_new_engine
-from farmd.cluster.protocol.values.binary import read_voter_set
-from farmd.config.farm.values import ClusterConfig, FarmConfig, Member
-from farmd.findings.catalogue.changes import (
+from farmd.base.findings.catalogue.changes import (
     AGREEING_VOTERS_AWAY,
     ENGINE_WITHOUT_FARMD,
     MEMBER_RENUMBERED,
@@ -22,10 +17,15 @@ from farmd.findings.catalogue.changes import (
     TOO_MANY_NEW_VOTERS,
     VOTER_CHANGE_UNFINISHED,
 )
-from farmd.joining.caller import only_heard
+from farmd.base.phrases import listed
+from farmd.cluster.engine.config_store import ConfigStore
+from farmd.cluster.engine.settings.fingerprint import needing_new_engine
+from farmd.cluster.protocol.values.binary import read_voter_set
+from farmd.config.farm.values import ClusterConfig, FarmConfig, Member
+from farmd.control.joining.caller import only_heard
+from farmd.control.revisions.change_lock import check_majority, has_majority
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.cluster.view import NO_BALLOT, ConfigId
-from farmd.revisions.change_lock import check_majority, has_majority
 
 
 def check_members(before: FarmConfig, after: FarmConfig) -> None:

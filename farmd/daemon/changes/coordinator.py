@@ -23,11 +23,20 @@ from typing import NamedTuple, TypeVar
 from farmd.base.clock import boot_ns, utc_text
 from farmd.base.errors import FarmError, writing
 from farmd.base.files.durable import replace_file
+from farmd.base.findings.catalogue.changes import CONFIRMED_TOO_LATE
+from farmd.base.findings.catalogue.revisions import CHANGE_UNDER_WAY
 from farmd.base.net.codec import from_json, to_json
 from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.engine.settings.fingerprint import check_change
 from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig, Member
+from farmd.control.joining import farm_text
+from farmd.control.revisions import folder
+from farmd.control.revisions.archive import RevisionArchive
+from farmd.control.revisions.change_lock import ChangeLock, check_confirmed, check_taken, overtaken
+from farmd.control.revisions.files import ClusterFiles, shared
+from farmd.control.revisions.revision import Revision, RevisionRank, later, revision_zero
+from farmd.control.revisions.timer_zones import with_timer_zones
 from farmd.daemon.changes.cluster_rules import HeardNodes, check_agreed, check_members, check_voter_set
 from farmd.daemon.changes.files import install, parse_for_this_node
 from farmd.daemon.changes.host_rules import new_faults, refuse_former_mirrors
@@ -36,18 +45,9 @@ from farmd.daemon.changes.requests import NewestAnswer, NewestBody
 from farmd.daemon.changes.round import NEWEST, AskServer, ChangeRound
 from farmd.daemon.runtime.controller import EmitEvent
 from farmd.daemon.runtime.store_check import try_store
-from farmd.findings.catalogue.changes import CONFIRMED_TOO_LATE
-from farmd.findings.catalogue.revisions import CHANGE_UNDER_WAY
-from farmd.joining import farm_text
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.cluster.view import ConfigId
 from farmd.modules import memory
-from farmd.revisions import folder
-from farmd.revisions.archive import RevisionArchive
-from farmd.revisions.change_lock import ChangeLock, check_confirmed, check_taken, overtaken
-from farmd.revisions.files import ClusterFiles, shared
-from farmd.revisions.revision import Revision, RevisionRank, later, revision_zero
-from farmd.revisions.timer_zones import with_timer_zones
 
 _ASK_S = 10.0
 """Seconds between asking another server whether it has a newer revision."""

@@ -8,14 +8,14 @@ from contextlib import suppress
 from dataclasses import replace
 
 from farmd.base.errors import ConfigError
+from farmd.base.findings.catalogue.changes import ONLY_KEYS_DIFFER, ONLY_MEMBERS_DIFFER
+from farmd.base.findings.catalogue.spares import ONLY_STANDBY_DIFFERS
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.folder import check_name, without_replaced_rules
 from farmd.config.module.moved_standby import with_present_nodes
 from farmd.config.module.reader import plain_module
-from farmd.findings.catalogue.changes import ONLY_KEYS_DIFFER, ONLY_MEMBERS_DIFFER
-from farmd.findings.catalogue.spares import ONLY_STANDBY_DIFFERS
-from farmd.joining import farm_text
-from farmd.revisions.files import ClusterFiles, StoredFile, same_members
+from farmd.control.joining import farm_text
+from farmd.control.revisions.files import ClusterFiles, StoredFile, same_members
 
 MODULE_TOML = "/module.toml"
 

@@ -13,15 +13,15 @@ from farmd.cluster.engine.config_store import KeyedConfig
 from farmd.config.farm import reader
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
+from farmd.control.revisions import folder
+from farmd.control.revisions.archive import RevisionArchive
+from farmd.control.revisions.files import FARM_KEY, ClusterFiles, shared, with_own
+from farmd.control.revisions.revision import RevisionRank
 from farmd.daemon.changes.host_rules import (
     check_attachment,
     check_node_table,
 )
 from farmd.daemon.runtime.configs import LocalConfigs
-from farmd.revisions import folder
-from farmd.revisions.archive import RevisionArchive
-from farmd.revisions.files import FARM_KEY, ClusterFiles, shared, with_own
-from farmd.revisions.revision import RevisionRank
 
 _READINGS = 5
 

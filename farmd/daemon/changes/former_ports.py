@@ -12,9 +12,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.files.state_file import StateFile
+from farmd.base.findings.catalogue.traffic import TWO_DATABASES
+from farmd.base.findings.finding import Finding
 from farmd.config.farm.values import FarmConfig
-from farmd.findings.catalogue.traffic import TWO_DATABASES
-from farmd.findings.finding import Finding
 from farmd.model.network.rules import Rule
 
 _FOLDER = "mirrored-ports"

@@ -12,18 +12,8 @@ from pathlib import Path
 
 from farmd.base.clock import boot_id
 from farmd.base.errors import FarmError, KernelError
-from farmd.base.packages import install_advice
-from farmd.base.terminal import printable_line
-from farmd.cluster.engine.config_store import ConfigStore
-from farmd.cluster.engine.net.transport import is_taken
-from farmd.config.farm.values import Delivery, FarmConfig, Profile
-from farmd.config.mirror import reader
-from farmd.config.module.pair import standby_moves
-from farmd.config.positions import ValidationError
-from farmd.config.toml_text import config_error, read_text
-from farmd.daemon.changes.former_ports import two_databases
-from farmd.filter.routes import peer_macs
-from farmd.findings.catalogue.changes import (
+from farmd.base.files.upload_names import find_database
+from farmd.base.findings.catalogue.changes import (
     ADDRESS_MISSING,
     ALREADY_MIRRORED,
     FORMER_MIRROR_EXISTS,
@@ -36,20 +26,30 @@ from farmd.findings.catalogue.changes import (
     VIP_TAKEN,
     VIRTUAL_MAC_IN_USE,
 )
-from farmd.findings.catalogue.founding import DELIVERY_CROSSES_ROUTER
-from farmd.findings.catalogue.mirror_changes import STANDBY_MAY_TAKE_OVER, STANDBY_MOVE_NEEDS_PRIMARY
-from farmd.findings.catalogue.upload_folders import SYNCTHING_MISSING, UPLOADS_WITH_DATABASE
+from farmd.base.findings.catalogue.founding import DELIVERY_CROSSES_ROUTER
+from farmd.base.findings.catalogue.mirror_changes import STANDBY_MAY_TAKE_OVER, STANDBY_MOVE_NEEDS_PRIMARY
+from farmd.base.findings.catalogue.upload_folders import SYNCTHING_MISSING, UPLOADS_WITH_DATABASE
+from farmd.base.packages import install_advice
+from farmd.base.terminal import printable_line
+from farmd.cluster.engine.config_store import ConfigStore
+from farmd.cluster.engine.net.transport import is_taken
+from farmd.cluster.filter.routes import peer_macs
+from farmd.config.farm.values import Delivery, FarmConfig, Profile
+from farmd.config.mirror import reader
+from farmd.config.module.pair import standby_moves
+from farmd.config.positions import ValidationError
+from farmd.config.toml_text import config_error, read_text
+from farmd.control.joining import founding, frames, network
+from farmd.daemon.changes.former_ports import two_databases
+from farmd.files.upload_folders import syncthing
 from farmd.host import systemd
 from farmd.host.frames import claims
 from farmd.host.frames.gateway import gateway_answers
 from farmd.host.net import addresses, interfaces
 from farmd.host.vips import setup, unfiltered
-from farmd.joining import founding, frames, network
 from farmd.mirror.datapath.replica_state import has_generation
 from farmd.modules import memory
-from farmd.proxy.plan import proxy_faults
-from farmd.uploads import syncthing
-from farmd.uploads.names import find_database
+from farmd.modules.proxy.plan import proxy_faults
 
 _SYSTEMD_S = 2.0
 """How long a change waits for systemd to say whether it knows a unit."""

@@ -6,10 +6,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
+from farmd.base.findings.catalogue.changes import DATA_NODE_AWAY, NOT_A_REPLICA_NODE, REPLICA_NODE_AWAY
+from farmd.base.findings.catalogue.mirror_changes import STANDBY_MOVE_NEEDS_PRIMARY
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.config.module.pair import standby_moves
-from farmd.findings.catalogue.changes import DATA_NODE_AWAY, NOT_A_REPLICA_NODE, REPLICA_NODE_AWAY
-from farmd.findings.catalogue.mirror_changes import STANDBY_MOVE_NEEDS_PRIMARY
 from farmd.model.cluster.nodes import NodeId
 
 

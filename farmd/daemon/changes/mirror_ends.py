@@ -9,9 +9,9 @@ from pathlib import Path
 from farmd.base.errors import FarmError, NotFound
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module import store as modulestore
+from farmd.control.revisions.files import AUTHORITY
+from farmd.control.revisions.folder import archive_of
 from farmd.daemon.changes.files import parse_for_this_node
-from farmd.revisions.files import AUTHORITY
-from farmd.revisions.folder import archive_of
 
 
 def mirrors_of(config: FarmConfig) -> set[str]:

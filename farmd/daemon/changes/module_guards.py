@@ -13,19 +13,19 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue.applications import JOBS_MODULE_NOT_REMOVED
+from farmd.base.findings.catalogue.changes import CHANGE_DROPS_RUNNING_MIRROR, CHANGE_ENDS_MIRROR
+from farmd.base.findings.catalogue.footprint import CONTAINER_DATA_OUTSIDE, CONTAINER_RESTARTS_ITSELF
+from farmd.base.findings.catalogue.operations import PEER_MAY_BE_NEWER
 from farmd.base.net.codec import to_json
 from farmd.client import Answer
 from farmd.config.module.declared_data import is_disposable
 from farmd.config.module.values import ModuleConfig
 from farmd.daemon.changes.initial_data import MirrorContent, check_content
 from farmd.daemon.changes.plans import RevisionDraft
-from farmd.findings.catalogue.applications import JOBS_MODULE_NOT_REMOVED
-from farmd.findings.catalogue.changes import CHANGE_DROPS_RUNNING_MIRROR, CHANGE_ENDS_MIRROR
-from farmd.findings.catalogue.footprint import CONTAINER_DATA_OUTSIDE, CONTAINER_RESTARTS_ITSELF
-from farmd.findings.catalogue.operations import PEER_MAY_BE_NEWER
 from farmd.host.containers import ContainerOwner
 from farmd.model.plans import DATA_SET_ASIDE, ChangePlan, Needs, PlanStep, Risk
-from farmd.modules.kinds import workload_of
+from farmd.modules.kinds.choosing import workload_of
 
 _EXAMINE_S = 40.0
 """The node weighs its data and the standby's, and asks its database."""

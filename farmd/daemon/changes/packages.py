@@ -14,15 +14,15 @@ from typing import Any
 
 from farmd.base.envelope import error_data
 from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue.api import PACKAGE_NOT_BASE64
+from farmd.base.findings.finding import Finding, reworded
 from farmd.config.module import store
 from farmd.config.module.folder import load_any
 from farmd.config.safekit.explain import Explained, explain
 from farmd.config.safekit.package import is_package, unpack
+from farmd.control.revisions import folder
+from farmd.control.revisions.files import StoredFile
 from farmd.daemon.changes.requests import PackageBody
-from farmd.findings.catalogue.api import PACKAGE_NOT_BASE64
-from farmd.findings.finding import Finding, reworded
-from farmd.revisions import folder
-from farmd.revisions.files import StoredFile
 
 
 @dataclass(frozen=True, slots=True)

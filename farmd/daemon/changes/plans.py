@@ -6,14 +6,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
+from farmd.base.findings.finding import Finding
 from farmd.base.phrases import duration, listed
 from farmd.config.farm.values import FarmConfig
+from farmd.control.revisions.files import ClusterFiles
+from farmd.control.revisions.revision import Revision
 from farmd.daemon.changes.mirror_ends import mirrors_of
 from farmd.daemon.changes.requests import ChangeBody
-from farmd.findings.finding import Finding
 from farmd.model.plans import ChangePlan, Needs, PlanStep, Risk
-from farmd.revisions.files import ClusterFiles
-from farmd.revisions.revision import Revision
 
 
 @dataclass(frozen=True, slots=True)

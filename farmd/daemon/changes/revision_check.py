@@ -8,25 +8,25 @@ from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.errors import ConfigError
+from farmd.base.findings.catalogue.changes import (
+    UNDO_INVALID,
+    UNDO_OF_NAMES,
+)
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.folder import without_replaced_rules
 from farmd.config.toml_text import tables
+from farmd.control.revisions.archive import RevisionArchive
+from farmd.control.revisions.files import FARM_KEY, ClusterFiles
+from farmd.control.revisions.rekeying import former_members
+from farmd.control.revisions.revision import Revision
 from farmd.daemon.changes import rules
 from farmd.daemon.changes.coordinator import ChangeCoordinator
 from farmd.daemon.changes.files import parse_for_this_node
 from farmd.daemon.changes.mirror_ends import mirrors_of
 from farmd.daemon.changes.proposal import Proposal, Via
 from farmd.daemon.policy.prediction import Prediction
-from farmd.findings.catalogue.changes import (
-    UNDO_INVALID,
-    UNDO_OF_NAMES,
-)
 from farmd.model.cluster.nodes import NodeId
-from farmd.revisions.archive import RevisionArchive
-from farmd.revisions.files import FARM_KEY, ClusterFiles
-from farmd.revisions.rekeying import former_members
-from farmd.revisions.revision import Revision
 
 
 def check_revision(

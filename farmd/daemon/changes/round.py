@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Spreads a new revision: the node that makes it first gets the other nodes' locks, then has them install it.
 
-`farmd.revisions.change_lock` says why the locks are needed. `ChangeCoordinator` answers on the other servers.
+`farmd.control.revisions.change_lock` says why the locks are needed. `ChangeCoordinator` answers on the other servers.
 """
 
 from __future__ import annotations
@@ -14,15 +14,15 @@ from typing import Any
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import DaemonUnreachable, FarmError, PeerError, TimedOut
+from farmd.base.findings.finding import reworded
 from farmd.base.net.codec import to_json
 from farmd.config.farm.values import FarmConfig, Member
+from farmd.control.revisions.change_lock import LOCK_NS, ChangeLock, has_majority
+from farmd.control.revisions.revision import Revision
 from farmd.daemon.changes.cluster_rules import HeardNodes, check_reached
 from farmd.daemon.changes.initial_data import MirrorContent, absent_from_new_pairs, modules_seeded_by, new_mirrors
 from farmd.daemon.changes.requests import LockBody, TakeBody
-from farmd.findings.finding import reworded
 from farmd.model.cluster.nodes import NodeId
-from farmd.revisions.change_lock import LOCK_NS, ChangeLock, has_majority
-from farmd.revisions.revision import Revision
 
 LOCK, TAKE, NEWEST = (f"/v1/configuration/{action}" for action in ("lock", "take", "newest"))
 """The API paths that nodes call on each other during a change."""

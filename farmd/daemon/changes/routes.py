@@ -13,12 +13,38 @@ from typing import Any, NoReturn
 from starlette.requests import Request
 
 from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue.api import (
+    CONFIRM_OUT_OF_RANGE,
+    NOT_A_REVISION,
+    PEER_TIMED_OUT,
+    REVISION_UNREADABLE,
+    SEVERAL_CHANGES,
+)
+from farmd.base.findings.catalogue.changes import CHANGE_UNDONE, EDIT_NOT_APPLIED, NODE_HAS_REPLICA
+from farmd.base.findings.catalogue.configuration import (
+    CERTIFICATE_MISMATCH,
+    CHANGE_UNCONFIRMED,
+    CHANGE_UNCONFIRMED_STAYS,
+    EDIT_PUT_ASIDE,
+    KEYS_DIFFER,
+    KEYS_EXPOSED,
+    REVISION_NOT_TAKEN,
+    UNDO_STUCK_HERE,
+)
+from farmd.base.findings.finding import Finding
 from farmd.base.net.codec import to_json
 from farmd.base.phrases import listed
 from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.protocol.values.binary import read_voter_set
 from farmd.config.farm.values import FarmConfig
 from farmd.config.store_url import cluster_store_url
+from farmd.control.joining import certificates, farm_text
+from farmd.control.revisions import folder, rekeying
+from farmd.control.revisions.change_lock import check_confirmed, overtaken
+from farmd.control.revisions.files import ClusterFiles, difference, edited, shared, summary
+from farmd.control.revisions.rekeying import KeyStep
+from farmd.control.revisions.revision import Revision, RevisionRank, confirmation_of
+from farmd.control.revisions.timer_zones import with_timer_zones
 from farmd.daemon.changes import packages
 from farmd.daemon.changes.coordinator import ChangeCoordinator, Changed
 from farmd.daemon.changes.edits import MODULE_TOML, rolled_back_files, with_module, with_module_tomls, without_member
@@ -58,36 +84,10 @@ from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, StepResult
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.daemon.runtime.store_check import make_store_folder
-from farmd.findings.catalogue.api import (
-    CONFIRM_OUT_OF_RANGE,
-    NOT_A_REVISION,
-    PEER_TIMED_OUT,
-    REVISION_UNREADABLE,
-    SEVERAL_CHANGES,
-)
-from farmd.findings.catalogue.changes import CHANGE_UNDONE, EDIT_NOT_APPLIED, NODE_HAS_REPLICA
-from farmd.findings.catalogue.configuration import (
-    CERTIFICATE_MISMATCH,
-    CHANGE_UNCONFIRMED,
-    CHANGE_UNCONFIRMED_STAYS,
-    EDIT_PUT_ASIDE,
-    KEYS_DIFFER,
-    KEYS_EXPOSED,
-    REVISION_NOT_TAKEN,
-    UNDO_STUCK_HERE,
-)
-from farmd.findings.finding import Finding
-from farmd.joining import certificates, farm_text
 from farmd.model.answers import Operation
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.cluster.view import View
 from farmd.model.runtime.callers import AccessRole
-from farmd.revisions import folder, rekeying
-from farmd.revisions.change_lock import check_confirmed, overtaken
-from farmd.revisions.files import ClusterFiles, difference, edited, shared, summary
-from farmd.revisions.rekeying import KeyStep
-from farmd.revisions.revision import Revision, RevisionRank, confirmation_of
-from farmd.revisions.timer_zones import with_timer_zones
 
 _LONGEST_CONFIRM_S = 24 * 3600
 _UNDO_S = 5

@@ -9,20 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
-from farmd.apps import layout
-from farmd.cluster.engine.config_store import ConfigStore
-from farmd.cluster.engine.settings.fingerprint import check_change, fingerprint, needing_new_engine
-from farmd.config.farm.values import FarmConfig
-from farmd.config.module.folder import MODULES
-from farmd.config.module.pair import refuse_fixed_changes, renamed_pairs, standby_move, standby_moves
-from farmd.config.module.proxy_keys import idle_keys
-from farmd.daemon.changes.cluster_rules import check_numbers, check_restart, check_roles, refuse_renumbered
-from farmd.daemon.changes.host_rules import check_node_table, refuse_wrong_card, taken_vips
-from farmd.daemon.changes.mirror_ends import mirrors_of
-from farmd.daemon.changes.proposal import Proposal, Via
-from farmd.daemon.changes.spread_databases import refuse_spread_databases
-from farmd.findings.catalogue.applications import ROLLBACK_SPLITS_APPLICATION
-from farmd.findings.catalogue.changes import (
+from farmd.base.findings.catalogue.applications import ROLLBACK_SPLITS_APPLICATION
+from farmd.base.findings.catalogue.changes import (
     CHANGE_ENDS_MIRROR,
     CHANGE_RESETS_CONNECTIONS,
     CHANGE_UNSERVES_GROUP,
@@ -43,8 +31,20 @@ from farmd.findings.catalogue.changes import (
     UNDO_REVIVES_MIRROR,
     WITNESS_HAS_CLIENTS,
 )
-from farmd.findings.catalogue.mirror_changes import MIRROR_CHANGE_HAS_NO_UNDO, STANDBY_MOVE_NEEDS_PRIMARY
-from farmd.revisions.change_lock import has_majority
+from farmd.base.findings.catalogue.mirror_changes import MIRROR_CHANGE_HAS_NO_UNDO, STANDBY_MOVE_NEEDS_PRIMARY
+from farmd.cluster.engine.config_store import ConfigStore
+from farmd.cluster.engine.settings.fingerprint import check_change, fingerprint, needing_new_engine
+from farmd.config.farm.values import FarmConfig
+from farmd.config.module.folder import MODULES
+from farmd.config.module.pair import refuse_fixed_changes, renamed_pairs, standby_move, standby_moves
+from farmd.config.module.proxy_keys import idle_keys
+from farmd.control.revisions.change_lock import has_majority
+from farmd.daemon.changes.cluster_rules import check_numbers, check_restart, check_roles, refuse_renumbered
+from farmd.daemon.changes.host_rules import check_node_table, refuse_wrong_card, taken_vips
+from farmd.daemon.changes.mirror_ends import mirrors_of
+from farmd.daemon.changes.proposal import Proposal, Via
+from farmd.daemon.changes.spread_databases import refuse_spread_databases
+from farmd.modules.apps import layout
 
 _PORT_APART = (
     "Change `port` with a `farmctl node reload` or `farmctl apply` of its own: farmd then tests the port first"

@@ -6,10 +6,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from fnmatch import fnmatch
 
+from farmd.base.findings.catalogue.databases import DATABASE_ON_ALL_NODES, RULE_SPREADS_DATABASE
+from farmd.base.findings.finding import Finding
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import ModuleConfig
-from farmd.findings.catalogue.databases import DATABASE_ON_ALL_NODES, RULE_SPREADS_DATABASE
-from farmd.findings.finding import Finding
 from farmd.model.database_ports import DATABASE_PORTS
 from farmd.model.network.rules import Protocol, Rule
 from farmd.modules import catalogue

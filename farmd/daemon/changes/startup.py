@@ -14,6 +14,9 @@ from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
 from farmd.config.farm import reader
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
+from farmd.control.revisions import folder
+from farmd.control.revisions.archive import RevisionArchive
+from farmd.control.revisions.files import FARM_KEY, ClusterFiles, shared
 from farmd.daemon.changes import rules
 from farmd.daemon.changes.files import install, load_files, parse_for_this_node
 from farmd.daemon.changes.host_rules import host_faults
@@ -21,9 +24,6 @@ from farmd.daemon.changes.mirror_ends import is_put_aside, is_removed_by_reload,
 from farmd.daemon.changes.proposal import Proposal, Via
 from farmd.host.net import addresses, interfaces
 from farmd.model.cluster.nodes import Role
-from farmd.revisions import folder
-from farmd.revisions.archive import RevisionArchive
-from farmd.revisions.files import FARM_KEY, ClusterFiles, shared
 
 
 def load_at_start(path: Path, *, as_ordered: bool) -> tuple[KeyedConfig, ClusterFiles | None, str]:

@@ -5,11 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from farmd.cluster.engine.settings.engine_config import has_tiebreaker
-from farmd.cluster.engine.settings.fingerprint import needing_new_engine
-from farmd.config.farm.values import Delivery, FarmConfig, dropped_services
-from farmd.daemon.policy.voters import too_few_votes
-from farmd.findings.catalogue.changes import (
+from farmd.base.findings.catalogue.changes import (
     DELIVERY_NEEDS_BALANCER,
     DELIVERY_NEEDS_FLOODING,
     DRAIN_DEADLINE_SHORTER,
@@ -28,12 +24,16 @@ from farmd.findings.catalogue.changes import (
     UNDO_KEEPS_MEMBERS,
     WEIGHTS_REPLACED,
 )
-from farmd.findings.catalogue.members import ONE_VOTER
-from farmd.findings.catalogue.timing import TIMING_SHORTER
-from farmd.findings.finding import Finding
-from farmd.joining import founding
+from farmd.base.findings.catalogue.members import ONE_VOTER
+from farmd.base.findings.catalogue.timing import TIMING_SHORTER
+from farmd.base.findings.finding import Finding
+from farmd.cluster.engine.settings.engine_config import has_tiebreaker
+from farmd.cluster.engine.settings.fingerprint import needing_new_engine
+from farmd.config.farm.values import Delivery, FarmConfig, dropped_services
+from farmd.control.joining import founding
+from farmd.control.revisions.files import ClusterFiles
+from farmd.daemon.policy.voters import too_few_votes
 from farmd.model.cluster.view import View
-from farmd.revisions.files import ClusterFiles
 
 
 def paragraphs(findings: Iterable[Finding]) -> str:

@@ -14,14 +14,14 @@ from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 
 from farmd.base.clock import boot_ns
+from farmd.base.findings.catalogue.members import NODE_CLONED
+from farmd.base.findings.finding import Finding
 from farmd.base.waiting import readable
 from farmd.cluster.engine.net.source_filter import accept_unknown_sources
 from farmd.cluster.engine.net.wire import Channel, Dropped, DropReason, sender_of
 from farmd.daemon.runtime.configs import LocalConfigs
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.offenders import Offenders
-from farmd.findings.catalogue.members import NODE_CLONED
-from farmd.findings.finding import Finding
 from farmd.model.cluster.nodes import BootId
 
 _IN_A_ROW = 3

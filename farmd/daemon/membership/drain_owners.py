@@ -16,12 +16,12 @@ from urllib.parse import quote
 from farmd.base.clock import utc_text
 from farmd.base.errors import FarmError, NotFound
 from farmd.base.files.state_file import StateFile
+from farmd.base.findings.catalogue.api import NO_SUCH_FARM_MEMBER
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
-from farmd.findings.catalogue.api import NO_SUCH_FARM_MEMBER
 from farmd.model.answers import Operation
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.runtime.callers import AccessRole

@@ -9,12 +9,12 @@ from dataclasses import replace
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue.members import GATEWAY_UNREACHABLE, GATEWAY_UNREACHABLE_ALONE
 from farmd.cluster.engine.calls import SetGateway
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.membership.lockout import Lockout
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
-from farmd.findings.catalogue.members import GATEWAY_UNREACHABLE, GATEWAY_UNREACHABLE_ALONE
 from farmd.host.frames.gateway import gateway_answers
 from farmd.model.network.interfaces import InterfaceFacts
 from farmd.model.network.rules import Address

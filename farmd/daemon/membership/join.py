@@ -16,27 +16,27 @@ from farmd import __version__
 from farmd.base.clock import boot_ns
 from farmd.base.errors import Refused, writing
 from farmd.base.files.state_file import StateFile
+from farmd.base.findings.catalogue.api import NO_AUTHORITY_KEY, NO_SUCH_MEMBER
+from farmd.base.findings.catalogue.founding import NEW_SERVER_BEHIND_ROUTER
+from farmd.base.findings.catalogue.member_commands import ALREADY_A_MEMBER, CLUSTER_FULL, TOKEN_INVALID, VERSION_DIFFERS
+from farmd.base.findings.catalogue.operations import NODE_NOT_LOST
 from farmd.base.net.codec import to_json
 from farmd.config.farm import reader
 from farmd.config.farm.values import Delivery, FarmConfig, Member
+from farmd.control.joining import echo, farm_text, frames, network
+from farmd.control.joining.caller import PORT
+from farmd.control.joining.farm_text import NewMember
+from farmd.control.joining.token import VALID_S, JoinToken
+from farmd.control.revisions.files import AUTHORITY, AUTHORITY_KEY, ClusterFiles
+from farmd.control.revisions.revision import Revision
 from farmd.daemon.changes.coordinator import ChangeCoordinator
 from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.controller import Controller, EmitEvent
 from farmd.daemon.runtime.routes import ApiRoute
-from farmd.findings.catalogue.api import NO_AUTHORITY_KEY, NO_SUCH_MEMBER
-from farmd.findings.catalogue.founding import NEW_SERVER_BEHIND_ROUTER
-from farmd.findings.catalogue.member_commands import ALREADY_A_MEMBER, CLUSTER_FULL, TOKEN_INVALID, VERSION_DIFFERS
-from farmd.findings.catalogue.operations import NODE_NOT_LOST
-from farmd.joining import echo, farm_text, frames, network
-from farmd.joining.caller import PORT
-from farmd.joining.farm_text import NewMember
-from farmd.joining.token import VALID_S, JoinToken
 from farmd.model.answers import Operation
 from farmd.model.cluster.nodes import MAX_NODES, Role
 from farmd.model.plans import ChangePlan, Needs, PlanStep, Risk
 from farmd.model.runtime.callers import AccessRole
-from farmd.revisions.files import AUTHORITY, AUTHORITY_KEY, ClusterFiles
-from farmd.revisions.revision import Revision
 
 _REACH = "/v1/join/reach"
 

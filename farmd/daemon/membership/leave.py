@@ -11,6 +11,9 @@ from contextlib import suppress
 from farmd.base.clock import boot_id, boot_ns
 from farmd.base.errors import FarmError, Refused
 from farmd.base.files.durable import replace_file
+from farmd.base.findings.catalogue.member_commands import LEAVE_CALLED_OFF
+from farmd.base.findings.catalogue.members import GATEWAY_UNREACHABLE, SELF_LEAVING
+from farmd.base.findings.finding import Finding, event_of
 from farmd.base.waiting import in_loose_thread
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.engine.settings.engine_config import has_tiebreaker
@@ -23,9 +26,6 @@ from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.runtime.controller import EmitEvent
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.findings.catalogue.member_commands import LEAVE_CALLED_OFF
-from farmd.findings.catalogue.members import GATEWAY_UNREACHABLE, SELF_LEAVING
-from farmd.findings.finding import Finding, event_of
 from farmd.model.cluster.nodes import MemberState
 from farmd.model.cluster.view import View
 from farmd.model.runtime.events import EventType

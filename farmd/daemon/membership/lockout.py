@@ -17,19 +17,19 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue.members import NODE_REMOVED, WAITS_AFTER_BOOT
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.engine.settings.engine_config import has_tiebreaker
 from farmd.cluster.engine.settings.key_file import read_key_file
 from farmd.config.farm.values import FarmConfig, Member, Profile
+from farmd.control.joining import caller
+from farmd.control.joining.certificates import is_later_authority
+from farmd.control.revisions.archive import RevisionArchive
+from farmd.control.revisions.files import AUTHORITY
 from farmd.daemon.membership.boot_consent import BootConsent
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
-from farmd.findings.catalogue.members import NODE_REMOVED, WAITS_AFTER_BOOT
-from farmd.joining import caller
-from farmd.joining.certificates import is_later_authority
 from farmd.model.cluster.nodes import SILENT
-from farmd.revisions.archive import RevisionArchive
-from farmd.revisions.files import AUTHORITY
 
 _POLL_S = 1.0
 _CALM_S = 5.0

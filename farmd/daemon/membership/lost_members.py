@@ -9,15 +9,15 @@ from dataclasses import replace
 from farmd.base.phrases import listed
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
+from farmd.control.joining import farm_text
+from farmd.control.revisions.change_lock import overtaken
+from farmd.control.revisions.files import ClusterFiles
+from farmd.control.revisions.revision import Revision
 from farmd.daemon.changes.coordinator import ChangeCoordinator
 from farmd.daemon.membership.absence import AbsenceWatch
 from farmd.daemon.policy.lost_members import lost_members
 from farmd.daemon.runtime.controller import Controller, StepResult
-from farmd.joining import farm_text
 from farmd.model.cluster.nodes import SILENT
-from farmd.revisions.change_lock import overtaken
-from farmd.revisions.files import ClusterFiles
-from farmd.revisions.revision import Revision
 
 _TURN_S = 6.0
 """Each node leaves so much time to the one before it, whose farmd may be unable to act."""

@@ -16,6 +16,15 @@ from typing import Self
 from farmd.base.clock import boot_ns
 from farmd.base.errors import BadRequest, FarmError, PeerError, reason_and_file
 from farmd.base.files.durable import replace_file
+from farmd.base.findings.catalogue.member_commands import NO_VOTE_FOR_OLD_KEYS
+from farmd.base.findings.catalogue.members import (
+    TIEBREAKER_DOWN,
+    TIEBREAKER_DOWN_ALONE,
+    TIEBREAKER_MOVING,
+    TIEBREAKER_MOVING_ALONE,
+    TIEBREAKER_MOVING_UNCONFIRMED,
+)
+from farmd.base.findings.finding import Finding
 from farmd.base.waiting import in_loose_thread, is_set_within
 from farmd.cluster.engine.calls import TiebreakerVote
 from farmd.cluster.engine.report import EngineReport
@@ -34,19 +43,12 @@ from farmd.cluster.protocol.tiebreaker import (
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
 from farmd.config.store_url import CREDENTIALS
+from farmd.control.revisions.archive import RevisionArchive
+from farmd.control.revisions.files import FARM_KEY
 from farmd.daemon.membership.lockout import Lockout
 from farmd.daemon.runtime.configs import LocalConfigs
 from farmd.daemon.runtime.controller import Controller, ControllerStatus
 from farmd.daemon.runtime.engine import EngineSupervisor
-from farmd.findings.catalogue.member_commands import NO_VOTE_FOR_OLD_KEYS
-from farmd.findings.catalogue.members import (
-    TIEBREAKER_DOWN,
-    TIEBREAKER_DOWN_ALONE,
-    TIEBREAKER_MOVING,
-    TIEBREAKER_MOVING_ALONE,
-    TIEBREAKER_MOVING_UNCONFIRMED,
-)
-from farmd.findings.finding import Finding
 from farmd.model.answers import ThirdVoteData
 from farmd.model.cluster.nodes import MemberState, NodeId
 from farmd.model.cluster.view import NO_CONFIG
@@ -56,8 +58,6 @@ from farmd.registers.store import (
     StoredValue,
     no_answer,
 )
-from farmd.revisions.archive import RevisionArchive
-from farmd.revisions.files import FARM_KEY
 
 _POLL_S = 1.0
 """Seconds between questions to the engine when it reports nothing: a new engine may have started."""

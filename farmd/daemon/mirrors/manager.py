@@ -25,8 +25,18 @@ from starlette.requests import Request
 
 from farmd.base.errors import DaemonUnreachable, FarmError, writing
 from farmd.base.files.durable import sync_folder
+from farmd.base.findings.catalogue.agent import PEER_LOST, UNKNOWN_CALL
+from farmd.base.findings.catalogue.module_commands import (
+    MIRROR_HAS_MODULE,
+    MIRROR_NOT_READY,
+    MIRROR_NOT_REMOVED,
+    MIRROR_TIMED_OUT,
+    NO_SUCH_MIRROR,
+)
+from farmd.base.findings.catalogue.recovery import LAST_WRITE_UNKNOWN, RESTORE_UNFINISHED
+from farmd.base.findings.finding import Finding, Severity, reworded
 from farmd.base.net.rpc_format import Message
-from farmd.channel.keys import check_keys
+from farmd.cluster.node_tls.keys import check_keys
 from farmd.config.mirror import reader
 from farmd.config.mirror.reader import (
     FILE,
@@ -60,16 +70,6 @@ from farmd.daemon.runtime.events import dated
 from farmd.daemon.runtime.process import MISSED, KeptProcess, ProcessEvent
 from farmd.daemon.runtime.routes import ApiRoute, body_from
 from farmd.daemon.runtime.store_check import try_arbiter
-from farmd.findings.catalogue.agent import PEER_LOST, UNKNOWN_CALL
-from farmd.findings.catalogue.module_commands import (
-    MIRROR_HAS_MODULE,
-    MIRROR_NOT_READY,
-    MIRROR_NOT_REMOVED,
-    MIRROR_TIMED_OUT,
-    NO_SUCH_MIRROR,
-)
-from farmd.findings.catalogue.recovery import LAST_WRITE_UNKNOWN, RESTORE_UNFINISHED
-from farmd.findings.finding import Finding, Severity, reworded
 from farmd.host import systemd
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.mirror.connection.agent_calls import (
@@ -90,7 +90,7 @@ from farmd.model.mirror.arbiter import SECOND_PRIMARY
 from farmd.model.plans import Consent
 from farmd.model.runtime.callers import AccessRole
 from farmd.model.runtime.events import MirrorEventType
-from farmd.stories.book import UNWATCHED
+from farmd.status.stories.book import UNWATCHED
 
 _REGISTER_S = 2.5
 """Seconds to wait for an agent that reads its register: longer than a store may take to answer."""

@@ -3,11 +3,11 @@
 
 from __future__ import annotations
 
+from farmd.base.findings.catalogue.modules import MODULE_WITHOUT_FARM
 from farmd.config.farm.values import ServerConfig
 from farmd.config.mirror.reader import MODULE_KEYS
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.runtime.controller import Controller, ControllerStatus
-from farmd.findings.catalogue.modules import MODULE_WITHOUT_FARM
 
 
 class OrphanedMirrors(Controller):

@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass, replace
 
 from farmd.base.errors import FarmError, remedy_of
-from farmd.findings.catalogue.api import NOT_A_LOSS
-from farmd.findings.catalogue.roles import PEER_MAY_BE_PRIMARY, PEER_STAYS_PRIMARY
+from farmd.base.findings.catalogue.api import NOT_A_LOSS
+from farmd.base.findings.catalogue.roles import PEER_MAY_BE_PRIMARY, PEER_STAYS_PRIMARY
 from farmd.mirror.connection.agent_calls import VerbOptions
 from farmd.model.mirror.agent_status import AgentStatus
 from farmd.model.mirror.arbiter import SECOND_PRIMARY

@@ -10,15 +10,15 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
+from farmd.base.findings.catalogue.mirrors import VOTER_UNREACHABLE, VOTER_UNUSABLE
+from farmd.base.findings.finding import Finding
 from farmd.base.net.tcp_probe import refusal
-from farmd.channel.keys import WITNESS, Keys
 from farmd.cluster.engine.report import EngineReport
+from farmd.cluster.node_tls.keys import WITNESS, Keys
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.config.module.pair import REGISTER_PORT
 from farmd.daemon.mirrors.registers import UNIT
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
-from farmd.findings.catalogue.mirrors import VOTER_UNREACHABLE, VOTER_UNUSABLE
-from farmd.findings.finding import Finding
 from farmd.registers.voters import VoterConnections
 
 _ANSWER_S = 3.0

@@ -14,16 +14,16 @@ from pathlib import Path
 
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.durable import replace_file
+from farmd.base.findings.catalogue.mirrors import REGISTERS_DOWN, REGISTERS_NOT_COPIED, VOTER_IS_NEW
+from farmd.base.findings.finding import Finding, FindingKind
 from farmd.base.net.tcp_probe import refusal
-from farmd.channel.keys import WITNESS, Keys, make_from_farm
+from farmd.cluster.node_tls.keys import WITNESS, Keys, make_from_farm
 from farmd.cluster.protocol.values.binary import read_voter_set
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
 from farmd.config.mirror.reader import MODULE_KEYS, parse_host_port
 from farmd.config.module.pair import REGISTER_PORT, place_of, register_places
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
-from farmd.findings.catalogue.mirrors import REGISTERS_DOWN, REGISTERS_NOT_COPIED, VOTER_IS_NEW
-from farmd.findings.finding import Finding, FindingKind
 from farmd.host.launch import LastingProcess, Launcher, launch
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.cluster.view import NO_BALLOT, Voters

@@ -12,11 +12,9 @@ from pathlib import Path
 from typing import Any
 
 from farmd.base.errors import FarmError
-from farmd.config.farm.values import Member
-from farmd.config.mirror.reader import MirrorConfig, load, load_or_recall, parse_host_port
-from farmd.findings.catalogue.agent import DISK_FAILED, REPLICA_UNWRITABLE, REPLICAS_DIFFER
-from farmd.findings.catalogue.host import START_FAILED
-from farmd.findings.catalogue.mirrors import (
+from farmd.base.findings.catalogue.agent import DISK_FAILED, REPLICA_UNWRITABLE, REPLICAS_DIFFER
+from farmd.base.findings.catalogue.host import START_FAILED
+from farmd.base.findings.catalogue.mirrors import (
     LINK_LEAVES_MIRROR,
     MIRROR_DISK_FULL,
     MIRROR_DOWN,
@@ -35,7 +33,9 @@ from farmd.findings.catalogue.mirrors import (
     STOPPED_ON_BOTH,
     UNGUARDED_DIRECTORY,
 )
-from farmd.findings.finding import Finding, Severity
+from farmd.base.findings.finding import Finding, Severity
+from farmd.config.farm.values import Member
+from farmd.config.mirror.reader import MirrorConfig, load, load_or_recall, parse_host_port
 from farmd.mirror.datapath.guard_mounts import unguarded
 from farmd.model.mirror.agent_status import AgentStatus, PromotionAdvice
 

@@ -18,14 +18,14 @@ from enum import Enum, auto
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError, reason
 from farmd.base.files.state_file import StateFile
+from farmd.base.findings.catalogue.ocf import AGENT_UNFIT, PEER_AGENT_UNFIT, ROUTE_UNCONFIRMED, ROUTE_UNTRIED
+from farmd.base.findings.finding import Finding
 from farmd.client import module_path
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import OcfAgent
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.findings.catalogue.ocf import AGENT_UNFIT, PEER_AGENT_UNFIT, ROUTE_UNCONFIRMED, ROUTE_UNTRIED
-from farmd.findings.finding import Finding
 from farmd.model.answers import CheckData
 from farmd.model.cluster.unavailability import Unavailability
 from farmd.model.runtime.events import EventType

@@ -11,20 +11,20 @@ import pwd
 import sys
 from contextlib import suppress
 
-from farmd.apps import layout, units
 from farmd.base.errors import FarmError
-from farmd.config.app.value_types import is_app_name
-from farmd.config.farm.values import FarmConfig
-from farmd.config.module.proxying import STATIC_UNIT_PREFIX
-from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
-from farmd.filter.ports import pin_port_guard
-from farmd.findings.catalogue.applications import (
+from farmd.base.findings.catalogue.applications import (
     APPLICATION_LEFT_OVER,
     APPLICATION_PORTS_UNGUARDED,
     APPLICATION_UNITS_MISSING,
 )
+from farmd.cluster.filter.ports import pin_port_guard
+from farmd.config.app.value_types import is_app_name
+from farmd.config.farm.values import FarmConfig
+from farmd.config.module.proxying import STATIC_UNIT_PREFIX
+from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
 from farmd.host import systemd
 from farmd.model.cluster.nodes import Role
+from farmd.modules.apps import layout, units
 
 _AGAIN_S = 10.0
 _STOP_S = 3700.0
@@ -84,7 +84,7 @@ async def remove_application(name: str) -> str:
         for pin in layout.port_guards(name).values():
             with suppress(OSError):
                 pin.unlink()
-        argv = [sys.executable, "-I", "-m", "farmd.apps.account", name]
+        argv = [sys.executable, "-I", "-m", "farmd.modules.apps.account", name]
         return (await systemd.run_unconfined(argv, f"farmd removes the application {name}")).failure
     except FarmError as error:
         return error.cause

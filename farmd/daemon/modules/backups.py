@@ -21,6 +21,9 @@ from typing import Any, cast
 from farmd.base.clock import utc_of_s
 from farmd.base.errors import FarmError
 from farmd.base.files.state_file import StateFile
+from farmd.base.findings.catalogue.agent import STANDBY_TEST_INTERRUPTED
+from farmd.base.findings.catalogue.restoring import BACKUP_NEEDS_CONFIRMATION
+from farmd.base.findings.catalogue.trials import TRIAL_GAVE_WAY
 from farmd.base.net.codec import from_json, to_json
 from farmd.base.phrases import duration
 from farmd.client import module_path
@@ -28,15 +31,12 @@ from farmd.config.mirror.reader import FILE as MIRROR_FILE
 from farmd.config.module.values import BackupSettings
 from farmd.daemon.mirrors.manager import RESTORING
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.findings.catalogue.agent import STANDBY_TEST_INTERRUPTED
-from farmd.findings.catalogue.restoring import BACKUP_NEEDS_CONFIRMATION
-from farmd.findings.catalogue.trials import TRIAL_GAVE_WAY
+from farmd.mirror.sandbox.job import BACKUP_RESULT, BackupJob, BackupOutcome
 from farmd.model.answers import BackupData, ModuleData
 from farmd.model.runtime.events import ModuleEventType
 from farmd.modules.backup_record import BackupRecord
 from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.outside import EmitWithCause
-from farmd.sandbox.job import BACKUP_RESULT, BackupJob, BackupOutcome
 
 RECORD_FILE = "backups.json"
 _ASK_S = 2.0

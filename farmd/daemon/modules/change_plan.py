@@ -9,6 +9,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from farmd.base.findings.catalogue.mirror_changes import BAD_MIRROR_CHANGE, CHANGE_ON_STANDBY
+from farmd.base.findings.catalogue.module_commands import IMAGE_TOO_LARGE
 from farmd.base.phrases import in_bytes, listed
 from farmd.config.edit import Set, edit
 from farmd.config.farm.values import FarmConfig
@@ -22,8 +24,6 @@ from farmd.daemon.modules.owners import owner_ids
 from farmd.daemon.modules.pair import PrimaryStandby
 from farmd.daemon.modules.plan import examine_other, no_failover_warning, refuse_closed_ports, refuse_unfit_standby
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.findings.catalogue.mirror_changes import BAD_MIRROR_CHANGE, CHANGE_ON_STANDBY
-from farmd.findings.catalogue.module_commands import IMAGE_TOO_LARGE
 from farmd.host import datafolders
 from farmd.model.mirror_change import MirrorChangePlan
 from farmd.model.module_options import MirrorOptions

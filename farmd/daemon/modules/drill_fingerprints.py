@@ -14,11 +14,11 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from farmd.base.clock import boot_id
-from farmd.checks.probe import CheckNotRun
-from farmd.checks.runner.calls import RunProgram
-from farmd.checks.runner.client import run_outside
 from farmd.config.module.values import ModuleConfig
 from farmd.host.cgroups import ControlGroup
+from farmd.modules.checks.probe import CheckNotRun
+from farmd.modules.checks.runner.calls import RunProgram
+from farmd.modules.checks.runner.client import run_outside
 
 _PACKAGE_LISTS = ("/var/lib/dpkg/status", "/var/lib/rpm/rpmdb.sqlite")
 _OF_THE_SERVER = ("/etc", "/usr/local/bin", "/usr/local/sbin")

@@ -10,14 +10,14 @@ from functools import partial
 from starlette.requests import Request
 
 from farmd.base.errors import FarmError, NotFound
+from farmd.base.findings.catalogue.module_commands import NO_SUCH_MODULE
+from farmd.base.findings.finding import reworded
 from farmd.base.phrases import listed
 from farmd.client import module_path
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.findings.catalogue.module_commands import NO_SUCH_MODULE
-from farmd.findings.finding import reworded
 from farmd.model.answers import ModuleData
 from farmd.model.module_options import ModuleOrderedData
 from farmd.model.plans import ChangePlan, Needs, PlanStep, Risk

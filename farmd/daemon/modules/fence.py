@@ -9,9 +9,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.errors import FarmError
+from farmd.cluster.filter.fence import LocalPrograms
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
-from farmd.filter.fence import LocalPrograms
 from farmd.host import cgroups, systemd
 from farmd.modules.supervisor import ModuleSupervisor
 

@@ -15,12 +15,12 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue.footprint import FILE_USERS_DIFFER
 from farmd.base.net.codec import to_json
 from farmd.base.phrases import some_of
 from farmd.daemon.modules.owners import ids_here
 from farmd.daemon.modules.requests import OwnerNamesBody
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.findings.catalogue.footprint import FILE_USERS_DIFFER
 from farmd.host import systemd
 from farmd.modules import catalogue
 

@@ -22,6 +22,16 @@ from typing import NotRequired, TypedDict, cast
 
 from farmd.base.errors import FarmError
 from farmd.base.files.state_file import StateFile
+from farmd.base.findings.catalogue.footprint import (
+    FOREIGN_LISTENER,
+    LINKED_WRITES_NOT_MIRRORED,
+    STANDBY_SETTINGS_DIFFER,
+    STANDBY_USERS_DIFFER,
+    STANDBY_VERSION_DIFFERS,
+    WRITES_NOT_MIRRORED,
+)
+from farmd.base.findings.catalogue.libvirt_guests import GUEST_RUNS_OTHERWISE
+from farmd.base.findings.finding import Finding, Severity
 from farmd.base.phrases import some_of
 from farmd.base.programs import cut_off
 from farmd.client import module_path
@@ -30,16 +40,6 @@ from farmd.config.module.values import ModuleConfig
 from farmd.daemon.modules.file_users import unequal_users
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.findings.catalogue.footprint import (
-    FOREIGN_LISTENER,
-    LINKED_WRITES_NOT_MIRRORED,
-    STANDBY_SETTINGS_DIFFER,
-    STANDBY_USERS_DIFFER,
-    STANDBY_VERSION_DIFFERS,
-    WRITES_NOT_MIRRORED,
-)
-from farmd.findings.catalogue.libvirt_guests import GUEST_RUNS_OTHERWISE
-from farmd.findings.finding import Finding, Severity
 from farmd.host import cgroups, datafolders, dpkg, settings_files, systemd, writes
 from farmd.host.net.listeners import listeners
 from farmd.host.writes import WriteScope, WrittenFile

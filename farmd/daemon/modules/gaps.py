@@ -16,7 +16,7 @@ from farmd.model.runtime.events import ModuleEventType
 from farmd.modules.gaps import Gap, GapBook, ModuleSeen
 from farmd.modules.machine import ModuleState
 from farmd.modules.supervisor import ModuleSupervisor
-from farmd.stories.book import FAILURES, MIRROR_ENDS
+from farmd.status.stories.book import FAILURES, MIRROR_ENDS
 
 _FAILED = {kind for kind in (*FAILURES, *MIRROR_ENDS) if kind.startswith(("module.", "mirror."))}
 _FAILED -= {ModuleEventType.HANDS_OVER, ModuleEventType.TAKES_OVER}

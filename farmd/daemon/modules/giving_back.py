@@ -15,6 +15,7 @@ from pathlib import Path
 
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.state_file import StateFile
+from farmd.base.findings.catalogue.giving_back import SERVICES_NOT_GIVEN_BACK
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module import store
 from farmd.config.module.folder import load_any
@@ -23,7 +24,6 @@ from farmd.daemon.changes.mirror_ends import applied_modules
 from farmd.daemon.modules.stand_down import absent_module, belongs_to_module, stop_if_loaded
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.routes import ApiRoute
-from farmd.findings.catalogue.giving_back import SERVICES_NOT_GIVEN_BACK
 from farmd.host import systemd
 from farmd.model.cluster.nodes import Role
 from farmd.model.module_options import KeptServicesData

@@ -23,6 +23,14 @@ from typing import Any
 
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.durable import replace_file
+from farmd.base.findings.catalogue.mirror_changes import (
+    DIRECTORY_NOT_YET_MIRRORED,
+    IMAGE_NOT_GROWN,
+    LAYOUT_NOT_IN_FORCE,
+    MIRROR_NOT_PRIMARY,
+    STANDBY_KEEPS_LAYOUT,
+)
+from farmd.base.findings.finding import Finding
 from farmd.base.phrases import in_bytes, listed
 from farmd.config.mirror.reader import FILE, NEXT, NEXT_REFUSED, MirrorConfig, as_text, load
 from farmd.daemon.mirrors.manager import Mirrors
@@ -30,14 +38,6 @@ from farmd.daemon.mirrors.symlinks import with_real_paths
 from farmd.daemon.modules.owners import copy_parents
 from farmd.daemon.modules.services import ApplicationCheckpoint
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.findings.catalogue.mirror_changes import (
-    DIRECTORY_NOT_YET_MIRRORED,
-    IMAGE_NOT_GROWN,
-    LAYOUT_NOT_IN_FORCE,
-    MIRROR_NOT_PRIMARY,
-    STANDBY_KEEPS_LAYOUT,
-)
-from farmd.findings.finding import Finding
 from farmd.mirror.connection.agent_calls import VerbOptions
 from farmd.model.mirror.agent_status import AgentStatus
 from farmd.model.mirror_change import MirrorChangeData

@@ -10,20 +10,20 @@ from pathlib import Path
 from typing import Protocol, cast
 
 from farmd.base.errors import reason_and_file
+from farmd.base.findings.catalogue import libvirt_guests as findings
 from farmd.base.net.codec import to_json
 from farmd.config.farm.values import FarmConfig
 from farmd.config.libvirt_guests import DEFINITION_FILE
 from farmd.config.module.values import ModuleConfig
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.routes import ApiRoute
-from farmd.findings.catalogue import libvirt_guests as findings
 from farmd.host import systemd, writes
-from farmd.libvirt import definition, node_files
-from farmd.libvirt.virsh import Domain
 from farmd.model.cluster.nodes import Role
 from farmd.model.libvirt_needs import GuestNeeds, GuestObstaclesData
 from farmd.model.runtime.callers import AccessRole
 from farmd.model.runtime.events import ModuleEventType
+from farmd.modules.libvirt import definition, node_files
+from farmd.modules.libvirt.virsh import Domain
 from farmd.modules.machine import ModuleState, Readiness
 
 _COMPARE_S = 60.0
@@ -112,4 +112,4 @@ class LibvirtGuests(Controller):
 
 async def _obstacles(body: GuestNeeds) -> GuestObstaclesData:
     """Return why this node could not run a guest."""
-    return cast(GuestObstaclesData, await writes.ask("farmd.libvirt", "examine", json.dumps(to_json(body))))
+    return cast(GuestObstaclesData, await writes.ask("farmd.modules.libvirt", "examine", json.dumps(to_json(body))))

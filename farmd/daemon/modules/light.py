@@ -14,6 +14,7 @@ from contextlib import suppress
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue.modules import MODULE_WAITS, STANDBY_STOPPED
 from farmd.base.phrases import listed
 from farmd.cluster.engine.kernel.announcer import Announcer, Whereabouts
 from farmd.cluster.engine.report import EngineReport
@@ -31,7 +32,6 @@ from farmd.daemon.policy.eligibility import MET, MODULE, Condition, ConditionSta
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
-from farmd.findings.catalogue.modules import MODULE_WAITS, STANDBY_STOPPED
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.cluster.unavailability import Unavailability
 from farmd.model.runtime.events import EventType, ModuleEventType
@@ -43,7 +43,7 @@ from farmd.modules.preference import STEP_DOWN, Preference
 from farmd.modules.single_owner import OwnerSeen, SingleOwner
 from farmd.modules.supervisor import ModuleSupervisor
 from farmd.modules.workers import ASIDE_S
-from farmd.stories.book import FORMER_OWNERS
+from farmd.status.stories.book import FORMER_OWNERS
 
 _ANSWER_S = 0.25
 """An engine that works answers sooner."""

@@ -11,10 +11,21 @@ from functools import partial
 from pathlib import Path
 from typing import cast
 
-from farmd.apps import layout
 from farmd.base.errors import FarmError, Refused
+from farmd.base.findings.catalogue.footprint import DRAIN_WOULD_LOSE_DATA, STOPS_DRAIN
+from farmd.base.findings.catalogue.module_commands import (
+    MODULE_IS_ELSEWHERE,
+    MODULE_IS_STOPPED,
+    MODULE_NOT_APPLIED,
+    NO_SUCH_MODULE,
+    NO_SUCH_MODULE_COMMAND,
+    NOT_A_MIRROR_MODULE,
+)
+from farmd.base.findings.catalogue.modules import CHECK_BLIND, CHECK_NOT_RUN, NOT_IN_FORCE
+from farmd.base.findings.consent import require_consent
+from farmd.base.findings.finding import Finding, Severity
 from farmd.base.privacy import with_private_query
-from farmd.checks.sharing import SharedCommands
+from farmd.cluster.filter.control import Filter
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.pair import mirror_of
 from farmd.config.module.values import ApplicationMark, BootPolicy, OtherModule
@@ -47,19 +58,6 @@ from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.weights import OwnWeights
-from farmd.filter.control import Filter
-from farmd.findings.catalogue.footprint import DRAIN_WOULD_LOSE_DATA, STOPS_DRAIN
-from farmd.findings.catalogue.module_commands import (
-    MODULE_IS_ELSEWHERE,
-    MODULE_IS_STOPPED,
-    MODULE_NOT_APPLIED,
-    NO_SUCH_MODULE,
-    NO_SUCH_MODULE_COMMAND,
-    NOT_A_MIRROR_MODULE,
-)
-from farmd.findings.catalogue.modules import CHECK_BLIND, CHECK_NOT_RUN, NOT_IN_FORCE
-from farmd.findings.consent import require_consent
-from farmd.findings.finding import Finding, Severity
 from farmd.mirror.connection.agent_calls import VerbOptions
 from farmd.model.answers import ModuleClients, ModuleData, ModuleList, Operation
 from farmd.model.cluster.nodes import Role
@@ -69,6 +67,8 @@ from farmd.model.plans import Consent, PlanStep
 from farmd.model.runtime.events import ModuleEventType
 from farmd.modules import memory
 from farmd.modules.application import remove_old_overrides
+from farmd.modules.apps import layout
+from farmd.modules.checks.sharing import SharedCommands
 from farmd.modules.colocation import followed_by
 from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.outside import DaemonCalls, EmitWithCause

@@ -6,6 +6,8 @@ from __future__ import annotations
 import time
 
 from farmd.base.errors import FarmError, reason_and_file
+from farmd.base.findings.catalogue.databases import NOT_MADE_DURABLE
+from farmd.base.findings.catalogue.host import START_FAILED
 from farmd.base.phrases import listed
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.daemon.mirrors.manager import Mirrors
@@ -14,8 +16,6 @@ from farmd.daemon.modules.boot import disable_once
 from farmd.daemon.modules.layout import MirrorChange
 from farmd.daemon.modules.services import ApplicationCheckpoint
 from farmd.daemon.modules.syncing import make_durable
-from farmd.findings.catalogue.databases import NOT_MADE_DURABLE
-from farmd.findings.catalogue.host import START_FAILED
 from farmd.model.runtime.events import ModuleEventType
 from farmd.modules.machine import WaitReason
 from farmd.modules.outside import EmitWithCause

@@ -13,10 +13,25 @@ from functools import partial
 from pathlib import Path
 
 from farmd.base.errors import DaemonUnreachable, FarmError, Refused
+from farmd.base.findings.catalogue.directories import IMAGE_NOT_FILLED, NO_ROOM_TO_COPY
+from farmd.base.findings.catalogue.footprint import STANDBY_LACKS_FILES
+from farmd.base.findings.catalogue.module_commands import (
+    MIRROR_UNREACHABLE,
+    SWITCHOVER_NOT_IN_SYNC,
+    SWITCHOVER_NOT_PRIMARY,
+    SWITCHOVER_STANDBY_AWAY,
+    SWITCHOVER_STANDBY_DRAINED,
+    SWITCHOVER_STANDBY_STOPPED,
+)
+from farmd.base.findings.catalogue.modules import STANDBY_STOPPED
+from farmd.base.findings.catalogue.shortage import NODE_RUN_OUT
+from farmd.base.findings.catalogue.updates import APPLICATION_UPDATING
+from farmd.base.findings.finding import Finding, event_of
 from farmd.base.net.codec import to_json
 from farmd.base.phrases import counted
 from farmd.client import module_path
 from farmd.cluster.engine.report import EngineReport
+from farmd.cluster.filter.control import Filter
 from farmd.config.farm.values import FarmConfig
 from farmd.config.mirror.reader import MirrorConfig, load
 from farmd.config.module.values import guests_on
@@ -51,21 +66,6 @@ from farmd.daemon.runtime.controller import Controller, StepResult, keep_running
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.filter.control import Filter
-from farmd.findings.catalogue.directories import IMAGE_NOT_FILLED, NO_ROOM_TO_COPY
-from farmd.findings.catalogue.footprint import STANDBY_LACKS_FILES
-from farmd.findings.catalogue.module_commands import (
-    MIRROR_UNREACHABLE,
-    SWITCHOVER_NOT_IN_SYNC,
-    SWITCHOVER_NOT_PRIMARY,
-    SWITCHOVER_STANDBY_AWAY,
-    SWITCHOVER_STANDBY_DRAINED,
-    SWITCHOVER_STANDBY_STOPPED,
-)
-from farmd.findings.catalogue.modules import STANDBY_STOPPED
-from farmd.findings.catalogue.shortage import NODE_RUN_OUT
-from farmd.findings.catalogue.updates import APPLICATION_UPDATING
-from farmd.findings.finding import Finding, event_of
 from farmd.host import datafolders
 from farmd.mirror.connection.agent_calls import NO_OPTIONS, VerbOptions
 from farmd.mirror.datapath.guard_mounts import backing, replica_path
@@ -91,7 +91,7 @@ from farmd.modules.takeover import (
     TakeoverMachine,
     can_hand_over,
 )
-from farmd.stories.book import FORMER_OWNERS, UNSERVED_MS
+from farmd.status.stories.book import FORMER_OWNERS, UNSERVED_MS
 
 _SOON_S = 0.03
 """Seconds between steps while this node waits for its clients: no event says when the filter accepts them."""

@@ -19,11 +19,11 @@ from ipaddress import ip_address
 from farmd.base.errors import FarmError
 from farmd.base.files.state_file import StateFile
 from farmd.client import module_path
+from farmd.cluster.filter.control import Filter
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.daemon.network.client_sockets import tcp_rules
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.filter.control import Filter
 from farmd.host.frames.waking import wake_each
 from farmd.host.net import conntrack, sockets
 from farmd.model.answers import ModuleClients

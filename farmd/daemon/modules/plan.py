@@ -14,6 +14,18 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from farmd.base.errors import FarmError, NotFound
+from farmd.base.findings.catalogue.cluster_folder import FIRST_DIRECTORY_MISSING
+from farmd.base.findings.catalogue.databases import NOT_MADE_DURABLE
+from farmd.base.findings.catalogue.module_commands import (
+    IMAGE_TOO_LARGE,
+    IMAGE_TOO_SMALL,
+    INVALID_STANDBY,
+    MIRROR_PORT_CLOSED,
+    NO_ROOM_FOR_IMAGE,
+)
+from farmd.base.findings.catalogue.modules import NO_AUTOMATIC_FAILOVER, NO_AUTOMATIC_FAILOVER_FROM
+from farmd.base.findings.catalogue.proxy import TARGET_WITHOUT_PROXY
+from farmd.base.findings.finding import Finding
 from farmd.base.net.codec import to_json
 from farmd.base.net.tcp_probe import refusal
 from farmd.base.phrases import in_bytes, listed, some_of
@@ -27,6 +39,8 @@ from farmd.config.module.value_types import MAX_ACCESS_LOGS
 from farmd.config.module.values import MIRROR_PORT, Balance, ModuleConfig, ModuleMode
 from farmd.config.shared_paths import SharedPath, overlap
 from farmd.config.toml_text import tables
+from farmd.control.joining.caller import PORT
+from farmd.control.revisions.change_lock import has_majority
 from farmd.daemon.modules.file_users import refuse_unequal_users
 from farmd.daemon.modules.owners import owner_ids
 from farmd.daemon.modules.requests import (
@@ -34,25 +48,11 @@ from farmd.daemon.modules.requests import (
 )
 from farmd.daemon.modules.syncing import Lapse, durability_obstacle, unsynced_settings
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.findings.catalogue.cluster_folder import FIRST_DIRECTORY_MISSING
-from farmd.findings.catalogue.databases import NOT_MADE_DURABLE
-from farmd.findings.catalogue.module_commands import (
-    IMAGE_TOO_LARGE,
-    IMAGE_TOO_SMALL,
-    INVALID_STANDBY,
-    MIRROR_PORT_CLOSED,
-    NO_ROOM_FOR_IMAGE,
-)
-from farmd.findings.catalogue.modules import NO_AUTOMATIC_FAILOVER, NO_AUTOMATIC_FAILOVER_FROM
-from farmd.findings.catalogue.proxy import TARGET_WITHOUT_PROXY
-from farmd.findings.finding import Finding
 from farmd.host import datafolders
-from farmd.joining.caller import PORT
 from farmd.model.answers import DirectoriesData, PlanData
 from farmd.model.module_options import ReadyOptions
 from farmd.modules import catalogue, website
-from farmd.proxy import plan as proxy_plan
-from farmd.revisions.change_lock import has_majority
+from farmd.modules.proxy import plan as proxy_plan
 
 _KNOCK_S = 1.0
 _MOST_PORTS = 100

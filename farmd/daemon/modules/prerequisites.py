@@ -18,13 +18,13 @@ from farmd.base.errors import FarmError
 from farmd.base.places import NEW_NODE
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import ModuleConfig
+from farmd.files.shared_paths.gate import SyncGate
 from farmd.host import systemd
 from farmd.model.sync import FIT_STATES
 from farmd.modules.machine import WaitReason
+from farmd.modules.proxy import files
+from farmd.modules.proxy.template import ProxySite
 from farmd.modules.supervisor import ModuleSupervisor
-from farmd.proxy import files
-from farmd.proxy.template import ProxySite
-from farmd.sync.gate import SyncGate
 
 _FIRST_POLL_S, _POLL_S = 0.1, 2.0
 _QUIET_S = 10.0

@@ -8,17 +8,17 @@ from collections.abc import Collection, Iterator, Mapping
 from math import inf
 from time import monotonic
 
-from farmd.balancing.canary import judge_canary
-from farmd.balancing.leaving import is_at_rest
-from farmd.balancing.tallies import Symptom, Votes
 from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue.rolling import CANARY_UNMEASURED
+from farmd.cluster.balancing.canary import judge_canary
+from farmd.cluster.balancing.leaving import is_at_rest
+from farmd.cluster.balancing.tallies import Symptom, Votes
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.proxying import upstreams
 from farmd.daemon.network.proxies import NodeProxies
 from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.findings.catalogue.rolling import CANARY_UNMEASURED
 from farmd.host.net import sockets
 from farmd.host.net.socket_activity import activities
 from farmd.model.measured.proxy import NO_REQUESTS, ProxiedNodeData, ProxyList, RequestCounts

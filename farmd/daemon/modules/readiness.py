@@ -17,17 +17,7 @@ from contextlib import suppress
 
 from farmd.base.errors import DaemonUnreachable, FarmError, NotFound
 from farmd.base.files.owners import is_lent, to_local, user_id
-from farmd.base.net.tcp_probe import refusal
-from farmd.base.privacy import private
-from farmd.client import module_path
-from farmd.config.mirror.reader import parse_host_port
-from farmd.config.module.values import TLS, ModuleConfig
-from farmd.daemon.mirrors.manager import Mirrors
-from farmd.daemon.modules.services import ApplicationCheckpoint
-from farmd.daemon.network.firewall import is_silence
-from farmd.daemon.runtime.controller import Controller, StepResult
-from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.findings.catalogue.module_commands import (
+from farmd.base.findings.catalogue.module_commands import (
     MIRROR_DOES_NOT_ANSWER,
     NO_SUCH_MIRROR,
     PEER_IS_PRIMARY,
@@ -38,7 +28,7 @@ from farmd.findings.catalogue.module_commands import (
     SWITCHOVER_FIREWALL,
     SWITCHOVER_MIRROR_PORT,
 )
-from farmd.findings.catalogue.modules import (
+from farmd.base.findings.catalogue.modules import (
     DATA_NOT_MIRRORED,
     LINK_NOT_MIRRORED,
     LINKED_DATA_MISSING,
@@ -52,7 +42,17 @@ from farmd.findings.catalogue.modules import (
     STANDBY_LACKS_SERVICE,
     STANDBY_PORT_TAKEN,
 )
-from farmd.findings.finding import Finding
+from farmd.base.findings.finding import Finding
+from farmd.base.net.tcp_probe import refusal
+from farmd.base.privacy import private
+from farmd.client import module_path
+from farmd.config.mirror.reader import parse_host_port
+from farmd.config.module.values import TLS, ModuleConfig
+from farmd.daemon.mirrors.manager import Mirrors
+from farmd.daemon.modules.services import ApplicationCheckpoint
+from farmd.daemon.network.firewall import is_silence
+from farmd.daemon.runtime.controller import Controller, StepResult
+from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.host import datafolders, systemd, writes
 from farmd.host.net import listeners
 from farmd.model.answers import ProblemData

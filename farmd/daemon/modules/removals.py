@@ -16,12 +16,18 @@ from typing import Any
 
 from farmd.base.errors import BadRequest, FarmError, reason, reason_and_file, writing
 from farmd.base.files.state_file import StateFile
+from farmd.base.findings.catalogue.leaving import REMOVAL_OUTSTANDING
+from farmd.base.findings.finding import Finding
 from farmd.base.service_manager import feed_watchdog
 from farmd.config import stacks
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module import store
 from farmd.config.module.folder import load_any
 from farmd.config.module.values import ModuleConfig
+from farmd.control.revisions import removals
+from farmd.control.revisions.archive import RevisionArchive
+from farmd.control.revisions.removals import ModuleRemoval
+from farmd.control.revisions.revision import Revision
 from farmd.daemon.changes.files import parse_for_this_node
 from farmd.daemon.modules import shared_paths
 from farmd.daemon.modules.applications import applications_here, remove_application
@@ -32,17 +38,11 @@ from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.merged_list import COMPARE_S, ListBody, ListFormat, MergedList
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
-from farmd.findings.catalogue.leaving import REMOVAL_OUTSTANDING
-from farmd.findings.finding import Finding
 from farmd.host import systemd
-from farmd.libvirt import definition
 from farmd.mirror.datapath.replica_state import read_record
 from farmd.model.answers import Operation
 from farmd.modules import memory
-from farmd.revisions import removals
-from farmd.revisions.archive import RevisionArchive
-from farmd.revisions.removals import ModuleRemoval
-from farmd.revisions.revision import Revision
+from farmd.modules.libvirt import definition
 
 _PATH = "/v1/removals"
 _OWN_PART_S, _OTHERS_PART_S = 1.0, 5.0

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from farmd.base.clock import boot_id
 from farmd.base.errors import FarmError, TimedOut
+from farmd.base.findings.catalogue.mirror_changes import LEAVING_REPLICA_IS_PRIMARY
 from farmd.config.module import store
 from farmd.config.module.folder import load_any
 from farmd.config.module.values import ModuleConfig
@@ -22,7 +23,6 @@ from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules.boot import disabled_units
 from farmd.daemon.modules.spares import note_former_replica
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
-from farmd.findings.catalogue.mirror_changes import LEAVING_REPLICA_IS_PRIMARY
 from farmd.host import systemd
 from farmd.mirror.datapath.replica_state import has_generation, read_record
 from farmd.modules import memory

@@ -6,8 +6,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from farmd.base.errors import FarmError, remedy_of
+from farmd.base.findings.catalogue.mirrors import MODULE_SPLIT_BRAIN
 from farmd.config.mirror.reader import MirrorConfig
-from farmd.findings.catalogue.mirrors import MODULE_SPLIT_BRAIN
 from farmd.model.mirror.agent_status import AgentStatus
 from farmd.modules.machine import WaitReason
 from farmd.modules.takeover import ReplicaRole, ReplicaSeen

@@ -7,10 +7,10 @@ import time
 from collections.abc import Callable
 
 from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue.footprint import RESTART_POLICY_REMOVED, RESTART_POLICY_STAYS
+from farmd.base.findings.finding import Finding
 from farmd.base.phrases import listed
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
-from farmd.findings.catalogue.footprint import RESTART_POLICY_REMOVED, RESTART_POLICY_STAYS
-from farmd.findings.finding import Finding
 from farmd.host import containers, restart_policies
 from farmd.modules.outside import EmitWithCause
 from farmd.modules.supervisor import ModuleSupervisor

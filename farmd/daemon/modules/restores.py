@@ -12,11 +12,11 @@ from typing import Any
 from farmd.base.errors import writing
 from farmd.base.files.durable import replace_file
 from farmd.base.files.state_file import StateFile
+from farmd.base.findings.catalogue.restoring import NO_SUCH_RESTORE_TASK
 from farmd.base.phrases import last_line_of
 from farmd.base.places import NEW_NODE
 from farmd.daemon.runtime.controller import Controller
 from farmd.daemon.runtime.routes import ApiRoute
-from farmd.findings.catalogue.restoring import NO_SUCH_RESTORE_TASK
 from farmd.host import restore_tasks
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.model.answers import Operation

@@ -9,12 +9,16 @@ from dataclasses import dataclass, field, replace
 
 from starlette.requests import Request
 
-from farmd.balancing.canary import judge_canary, without_statuses
-from farmd.balancing.tallies import Votes
 from farmd.base.clock import boot_id, boot_ns
 from farmd.base.errors import FarmError
 from farmd.base.files.state_file import StateFile
+from farmd.base.findings.catalogue import rolling
+from farmd.base.findings.catalogue.api import OUT_OF_RANGE
+from farmd.base.findings.catalogue.traffic import ROLL_UNDER_WAY
+from farmd.base.findings.finding import Finding
 from farmd.client import roll_path
+from farmd.cluster.balancing.canary import judge_canary, without_statuses
+from farmd.cluster.balancing.tallies import Votes
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.modules.manager import ModuleManager
 from farmd.daemon.modules.proxied_turn import ProxiedTurn
@@ -32,10 +36,6 @@ from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute, NoBody
 from farmd.daemon.runtime.weights import OwnWeights, WeightLimit
-from farmd.findings.catalogue import rolling
-from farmd.findings.catalogue.api import OUT_OF_RANGE
-from farmd.findings.catalogue.traffic import ROLL_UNDER_WAY
-from farmd.findings.finding import Finding
 from farmd.model.answers import Operation
 from farmd.model.rolling import ROLL_LEASE_S, CanaryData, RollData, RollStage
 from farmd.model.runtime.callers import AccessRole
@@ -71,7 +71,7 @@ class RollLease:
 
 
 class RollingNode(Controller):
-    """Holds at most one lease, also across a restart of farmd. `farmd.operations.rolling` is the other end."""
+    """Holds at most one lease, also across a restart of farmd. `farmd.control.operations.rolling` is the other end."""
 
     name = "rolling"
     tolerates = (FarmError, OSError, RuntimeError)  # Out of descriptors or threads.

@@ -13,6 +13,16 @@ from typing import Any
 
 from starlette.requests import Request
 
+from farmd.base.findings.catalogue.api import (
+    NOT_A_PORT,
+    NOT_A_RESOURCE,
+    NOT_A_SEVERITY,
+    NOT_A_STATE,
+    NOT_A_VIP,
+    OUT_OF_RANGE,
+)
+from farmd.base.findings.catalogue.footprint import LOSES_DATA, STANDBY_LACKS, WRITES_OUTSIDE
+from farmd.base.findings.finding import Finding, Severity
 from farmd.base.privacy import private
 from farmd.base.terminal import printable_line
 from farmd.config.farm.values import FarmConfig
@@ -27,16 +37,6 @@ from farmd.daemon.modules.requests import CommandBody, DirectoriesBody, OwnerNam
 from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute, Query
-from farmd.findings.catalogue.api import (
-    NOT_A_PORT,
-    NOT_A_RESOURCE,
-    NOT_A_SEVERITY,
-    NOT_A_STATE,
-    NOT_A_VIP,
-    OUT_OF_RANGE,
-)
-from farmd.findings.catalogue.footprint import LOSES_DATA, STANDBY_LACKS, WRITES_OUTSIDE
-from farmd.findings.finding import Finding, Severity
 from farmd.host import containers
 from farmd.model.answers import (
     CatalogueData,

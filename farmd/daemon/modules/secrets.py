@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Keeps the applications' secrets equal on all nodes, and this node's processes on their present values.
 
-`farmd.operations.secret_change` changes them: each node *tries* the new values while that operation holds it, and they
-enter the list only when all have passed. A node that has missed a change, or whose trial was abandoned, has *outdated*
-processes. It restarts them by itself.
+`farmd.control.operations.secret_change` changes them: each node *tries* the new values while that operation holds it,
+and they enter the list only when all have passed. A node that has missed a change, or whose trial was abandoned, has
+*outdated* processes. It restarts them by itself.
 """
 
 from __future__ import annotations
@@ -19,15 +19,19 @@ from math import inf
 from pathlib import Path
 from typing import Any
 
-from farmd.access import application_secrets
-from farmd.access.application_secrets import FILE, changed_entries, check_changes, removal_of, values_of
-from farmd.apps import layout
 from farmd.base.errors import BadRequest, FarmError, reason, writing
 from farmd.base.files.durable import replace_file
 from farmd.base.files.state_file import StateFile
+from farmd.base.findings.catalogue import secrets as catalogue
+from farmd.base.findings.catalogue.accounts import NOT_AN_APPLICATION
+from farmd.base.findings.catalogue.api import NO_SUCH_PATH
+from farmd.base.findings.catalogue.rolling import ROLL_LAPSED
+from farmd.base.findings.finding import Finding
 from farmd.config.app.value_types import is_app_name
 from farmd.config.env_file import render_for_systemd
 from farmd.config.farm.values import FarmConfig
+from farmd.control.access import application_secrets
+from farmd.control.access.application_secrets import FILE, changed_entries, check_changes, removal_of, values_of
 from farmd.daemon.policy.eligibility import MET, Condition, unknown, unmet
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.eligibility import Eligibility
@@ -35,16 +39,12 @@ from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.merged_list import COMPARE_S, ListBody, ListFormat, MergedList
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute, NoBody
-from farmd.findings.catalogue import secrets as catalogue
-from farmd.findings.catalogue.accounts import NOT_AN_APPLICATION
-from farmd.findings.catalogue.api import NO_SUCH_PATH
-from farmd.findings.catalogue.rolling import ROLL_LAPSED
-from farmd.findings.finding import Finding
 from farmd.model.answers import Operation
 from farmd.model.cluster.nodes import Role
 from farmd.model.rolling import ROLL_LEASE_S
 from farmd.model.runtime.callers import AccessRole
 from farmd.model.runtime.events import EventType
+from farmd.modules.apps import layout
 from farmd.modules.machine import Readiness
 from farmd.modules.supervisor import ModuleSupervisor
 

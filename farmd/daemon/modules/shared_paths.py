@@ -15,18 +15,28 @@ from typing import Any
 
 from starlette.requests import Request
 
-import farmd.sync
+import farmd
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError, reason_and_file, writing
 from farmd.base.files.durable import replace_file
+from farmd.base.findings.catalogue.sync import (
+    NOTHING_IS_SHARED,
+    SYNC_AGENT_DOWN,
+    SYNC_AGENT_STARTING,
+    SYNC_CONSOLE_CERTIFICATE,
+    SYNC_UNCONFIRMED,
+    UNKNOWN_SYNC_WORD,
+)
+from farmd.base.findings.finding import Finding, Severity
 from farmd.base.net.rpc_format import Message
 from farmd.base.places import NAMED, NAMED_KEY
 from farmd.base.privacy import HIDDEN
-from farmd.channel.keys import make_from_farm
 from farmd.cluster.engine.report import EngineReport
+from farmd.cluster.node_tls.keys import make_from_farm
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
 from farmd.config.shared_paths import SYNC_PORT
+from farmd.control.joining import certificates, founding
 from farmd.daemon.modules.sync_plans import LOSSES, sync_plan
 from farmd.daemon.policy.eligibility import MET, Condition, unknown, unmet
 from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
@@ -37,25 +47,15 @@ from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.events import commanded_by
 from farmd.daemon.runtime.process import KeptProcess, ProcessEvent
 from farmd.daemon.runtime.routes import ApiRoute, Query
-from farmd.findings.catalogue.sync import (
-    NOTHING_IS_SHARED,
-    SYNC_AGENT_DOWN,
-    SYNC_AGENT_STARTING,
-    SYNC_CONSOLE_CERTIFICATE,
-    SYNC_UNCONFIRMED,
-    UNKNOWN_SYNC_WORD,
-)
-from farmd.findings.finding import Finding, Severity
+from farmd.files.shared_paths import agent_calls as calls
+from farmd.files.shared_paths.gate import SyncGate
+from farmd.files.shared_paths.settings import SyncSettings
 from farmd.host.launch import LastingProcess
-from farmd.joining import certificates, founding
 from farmd.model.cluster.nodes import Role
 from farmd.model.plans import Consent
 from farmd.model.runtime.callers import AccessRole
 from farmd.model.runtime.events import EventType
 from farmd.model.sync import CONSOLE_LINK, SyncData
-from farmd.sync import agent_calls as calls
-from farmd.sync.gate import SyncGate
-from farmd.sync.settings import SyncSettings
 
 UNIT = "farm-sync.service"
 _CONDITION = "shared-paths"
@@ -96,7 +96,9 @@ class SharedPaths(Controller):
         self._config, self._ring, self._engine = config, ring, engine
         self._settings = _agent_settings(config, ring)
         self._file = config.state_dir / "sync" / "settings.json"
-        program = LastingProcess(UNIT, "farmd.sync.agent", (str(self._file),), self._file.with_name("log"))
+        program = LastingProcess(
+            UNIT, "farmd.files.shared_paths.agent", (str(self._file),), self._file.with_name("log")
+        )
         self._process = KeptProcess(
             "the sync agent",
             Path(self._settings.socket),
@@ -372,7 +374,7 @@ def _agent_settings(config: FarmConfig, ring: KeyRing) -> SyncSettings:
         slack=config.timing.slack,
         seed=hashlib.blake2b(b"sync checksums", digest_size=32, key=ring.hash_key).hexdigest(),
         api_socket=str(config.api_socket),
-        stamp=f"{keys} {sys.version_info[:2]} {farmd.__version__} {os.stat(farmd.sync.__file__).st_ctime_ns}",
+        stamp=f"{keys} {sys.version_info[:2]} {farmd.__version__} {os.stat(farmd.__file__).st_ctime_ns}",
     )
 
 

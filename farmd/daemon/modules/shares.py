@@ -13,6 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue.modules import MODULE_NOT_SERVING
 from farmd.base.tasks import Tasks
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.values.requests import SetWeight
@@ -25,13 +26,12 @@ from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.weights import OwnWeights, WeightLimit
-from farmd.findings.catalogue.modules import MODULE_NOT_SERVING
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.cluster.unavailability import Unavailability
 from farmd.model.runtime.events import EventType, ModuleEventType
-from farmd.modules.kinds import workload_of
+from farmd.modules.kinds.choosing import workload_of
 from farmd.modules.outside import EmitAbout
-from farmd.stories.book import ON_PURPOSE, UNCHECKED
+from farmd.status.stories.book import ON_PURPOSE, UNCHECKED
 
 _STEPS = 4
 """A slow start gives a node its share back in this many steps."""

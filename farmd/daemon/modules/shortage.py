@@ -7,9 +7,9 @@ import time
 from collections.abc import Collection
 from contextlib import ExitStack
 
+from farmd.base.findings.catalogue.shortage import NODE_RUN_OUT
 from farmd.base.lack import has_descriptors, has_threads
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
-from farmd.findings.catalogue.shortage import NODE_RUN_OUT
 from farmd.modules.shortage import Shortage
 from farmd.modules.supervisor import ModuleSupervisor
 

@@ -13,6 +13,8 @@ from urllib.parse import quote
 
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.state_file import StateFile
+from farmd.base.findings.catalogue.api import NO_SUCH_PATH
+from farmd.base.findings.catalogue.footprint import STANDBY_SETTINGS_DIFFER
 from farmd.base.net.codec import to_json
 from farmd.base.phrases import in_bytes, listed, some_of
 from farmd.config.farm.values import FarmConfig, Member
@@ -23,14 +25,12 @@ from farmd.daemon.modules.footprint import InstallationData, installation, insta
 from farmd.daemon.modules.plan import refuse_closed_ports
 from farmd.daemon.network.firewall import firewall_problem
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.findings.catalogue.api import NO_SUCH_PATH
-from farmd.findings.catalogue.footprint import STANDBY_SETTINGS_DIFFER
 from farmd.host import datafolders, dpkg, spare_folders, systemd
 from farmd.host.net import listeners
 from farmd.host.spare_folders import FolderSurvey
 from farmd.mirror.datapath.replica_state import has_generation
 from farmd.model.new_standby import SpareLack, SpareNeeds
-from farmd.modules.kinds import workload_of
+from farmd.modules.kinds.choosing import workload_of
 from farmd.modules.kinds.workload import OtherNode, lack
 
 _ASK_S = spare_folders.SURVEY_S + 10

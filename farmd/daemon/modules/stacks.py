@@ -10,23 +10,23 @@ from collections.abc import Callable
 from typing import cast
 
 from farmd.base.errors import FarmError, reason_and_file
+from farmd.base.findings.catalogue import stacks as findings
+from farmd.base.findings.catalogue.databases import STACK_DATA_ON_EACH_NODE
+from farmd.base.findings.finding import Finding
 from farmd.base.net.codec import to_json
 from farmd.base.terminal import printable
-from farmd.compose import layers, node_files, review
-from farmd.compose.engine import ContainerEngine, name_of
-from farmd.compose.images import lacking_images
-from farmd.compose.runner import stray_containers
 from farmd.config import stacks
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import ModuleConfig
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.routes import ApiRoute
-from farmd.findings.catalogue import stacks as findings
-from farmd.findings.catalogue.databases import STACK_DATA_ON_EACH_NODE
-from farmd.findings.finding import Finding
 from farmd.host import systemd, writes
 from farmd.model.cluster.nodes import Role
 from farmd.model.containers import ContainerNeeds, LackingData
+from farmd.modules.compose import layers, node_files, review
+from farmd.modules.compose.engine import ContainerEngine, name_of
+from farmd.modules.compose.images import lacking_images
+from farmd.modules.compose.runner import stray_containers
 from farmd.modules.kinds.stack import StackWorkload
 
 _AGAIN_S, _OPEN_S = 15.0, 3.0
@@ -124,7 +124,7 @@ class ComposeStacks(Controller):
         """Stop the former stack `name`, and remove all of it but its data. Return why that has failed, or ""."""
         try:
             await systemd.stop_and_forget(stacks.unit(name), _STOP_S)
-            argv = [sys.executable, "-I", "-m", "farmd.compose", "forget", name]
+            argv = [sys.executable, "-I", "-m", "farmd.modules.compose", "forget", name]
             end = await systemd.run_unconfined(argv, f"farmd removes the stack {name}")
         except FarmError as error:
             return error.cause
@@ -136,7 +136,7 @@ async def _lacking(body: ContainerNeeds) -> LackingData:
     if body.engine not in stacks.ENGINES:
         raise findings.STACK_USAGE.error(subject="engine", cause="it is not known", step="Name docker or podman")
     try:
-        return cast(LackingData, await writes.ask("farmd.compose.needs", json.dumps(to_json(body))))
+        return cast(LackingData, await writes.ask("farmd.modules.compose.needs", json.dumps(to_json(body))))
     except TimeoutError:
         return LackingData(engine_fault=f"{body.engine} does not answer", images=[], paths=[])
 

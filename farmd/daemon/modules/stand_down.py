@@ -16,14 +16,14 @@ from collections.abc import Awaitable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from farmd.access import application_secrets
-from farmd.apps import layout
 from farmd.base.errors import FarmError, reason_and_file
+from farmd.base.findings.catalogue.leaving import NODE_STILL_RUNS, NODE_STOPPING
 from farmd.base.log import log
 from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig
 from farmd.config.mirror.reader import MODULE_KEYS
 from farmd.config.module.values import ModuleConfig, ModuleMode
+from farmd.control.access import application_secrets
 from farmd.daemon.mirrors import registers
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules import shared_paths
@@ -31,9 +31,9 @@ from farmd.daemon.modules.fence import ApplicationGroups
 from farmd.daemon.modules.job_freezer import JobFreezer
 from farmd.daemon.runtime.context import DaemonContext
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
-from farmd.findings.catalogue.leaving import NODE_STILL_RUNS, NODE_STOPPING
 from farmd.host import command, systemd
 from farmd.modules.absent import OWN_UNITS, AbsentModule
+from farmd.modules.apps import layout
 
 _AGAIN_S = 3.0
 _PREPARING_FOR_SHUTDOWN = (

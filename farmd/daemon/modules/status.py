@@ -8,18 +8,14 @@ import time
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
-from farmd.apps import layout
-from farmd.base.phrases import duration, state_word
-from farmd.config.module.values import CheckKind, ModuleConfig, ModuleMode
-from farmd.daemon.runtime.events import KEEP, EventLog
-from farmd.findings.catalogue.backups import (
+from farmd.base.findings.catalogue.backups import (
     BACKUP_FAILED,
     BACKUP_HELD,
     BACKUP_HELD_TOO_LONG,
     BACKUP_OVERDUE,
     BACKUP_UNFINISHED,
 )
-from farmd.findings.catalogue.modules import (
+from farmd.base.findings.catalogue.modules import (
     CHECK_FAILS,
     CHECK_NEVER_PASSED,
     CHECKS_PAUSED,
@@ -38,16 +34,20 @@ from farmd.findings.catalogue.modules import (
     STANDBY_STOPPED,
     STANDBY_TEST_FAILED,
 )
-from farmd.findings.catalogue.trials import STANDBY_NOT_TRIED, STANDBY_WOULD_NOT_SERVE
-from farmd.findings.finding import Finding
-from farmd.findings.trials import failure_of
+from farmd.base.findings.catalogue.trials import STANDBY_NOT_TRIED, STANDBY_WOULD_NOT_SERVE
+from farmd.base.findings.finding import Finding
+from farmd.base.findings.trials import failure_of
+from farmd.base.phrases import duration, state_word
+from farmd.config.module.values import CheckKind, ModuleConfig, ModuleMode
+from farmd.daemon.runtime.events import KEEP, EventLog
 from farmd.model.answers import ApplicationPart, CheckData, DecisionData, EventData, ModuleData, TrialData
 from farmd.model.libvirt_needs import GUEST_CHECK
 from farmd.model.runtime.resources import ResourceState
+from farmd.modules.apps import layout
 from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.supervisor import ModuleSupervisor
 from farmd.modules.workers import WORKER_RESTART
-from farmd.stories.book import FAILURES, MIRROR_ENDS
+from farmd.status.stories.book import FAILURES, MIRROR_ENDS
 
 _DECISIONS = 50
 """How many decisions are kept for each module."""

@@ -8,8 +8,8 @@ name the code. So a plan has those of these risks that its request takes.
 from __future__ import annotations
 
 from farmd.base.phrases import listed
+from farmd.files.shared_paths.agent_calls import SyncRequest
 from farmd.model.plans import ChangePlan, Needs, PlanStep, Risk
-from farmd.sync.agent_calls import SyncRequest
 
 LOSSES = {
     "overwrite": "Changes that other nodes have not published are set aside",

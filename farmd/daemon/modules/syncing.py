@@ -11,18 +11,18 @@ from contextlib import suppress
 from enum import StrEnum, auto
 
 from farmd.base.errors import FarmError
-from farmd.base.privacy import private
-from farmd.config.module.declared_data import is_disposable
-from farmd.config.module.values import ModuleConfig
-from farmd.daemon.runtime.controller import Controller, StepResult
-from farmd.findings.catalogue.databases import (
+from farmd.base.findings.catalogue.databases import (
     COMMIT_SYNC_NOT_ASKED,
     COMMIT_SYNC_UNKNOWN,
     COMMITS_NOT_SYNCED,
     DATA_ONLY_IN_MEMORY,
     NOT_MADE_DURABLE,
 )
-from farmd.findings.finding import Finding
+from farmd.base.findings.finding import Finding
+from farmd.base.privacy import private
+from farmd.config.module.declared_data import is_disposable
+from farmd.config.module.values import ModuleConfig
+from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.host import systemd
 from farmd.modules import catalogue
 from farmd.modules.outside import EmitWithCause

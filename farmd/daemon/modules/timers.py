@@ -16,6 +16,14 @@ from typing import Any
 from farmd.base.clock import boot_id, utc_of_s
 from farmd.base.errors import FarmError
 from farmd.base.files.state_file import StateFile
+from farmd.base.findings.catalogue.timers import (
+    NOT_TIMER_RUNS,
+    TIMER_CUT_OFF,
+    TIMER_FAILED,
+    TIMER_MISSED,
+    TIMER_UNSCHEDULED,
+)
+from farmd.base.findings.finding import Finding
 from farmd.base.net.codec import from_json, to_json
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import ModuleTimer
@@ -23,14 +31,6 @@ from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, 
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
-from farmd.findings.catalogue.timers import (
-    NOT_TIMER_RUNS,
-    TIMER_CUT_OFF,
-    TIMER_FAILED,
-    TIMER_MISSED,
-    TIMER_UNSCHEDULED,
-)
-from farmd.findings.finding import Finding
 from farmd.host import calendar, systemd
 from farmd.model.answers import TimerData, TimerRunData
 from farmd.model.runtime.events import EventType

@@ -24,6 +24,10 @@ from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.durable import replace_file
 from farmd.base.files.handles import scoped
 from farmd.base.files.state_file import StateFile
+from farmd.base.findings.catalogue.agent import STANDBY_TEST_ABORTED, STANDBY_TEST_INTERRUPTED
+from farmd.base.findings.catalogue.module_commands import NOT_A_STANDBY, STANDBY_TEST_RUNNING
+from farmd.base.findings.catalogue.restoring import BACKUP_NEEDS_REPLICA, NO_BACKUP_COMMAND
+from farmd.base.findings.catalogue.trials import NO_STANDBY_TEST, TRIAL_GAVE_WAY
 from farmd.base.net.codec import from_json, to_json
 from farmd.base.net.rpc_format import answer_or_error, request_line
 from farmd.client import module_path
@@ -34,13 +38,10 @@ from farmd.daemon.modules.drill_fingerprints import StampReader
 from farmd.daemon.modules.trial_job import bare_job, job_of
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.findings.catalogue.agent import STANDBY_TEST_ABORTED, STANDBY_TEST_INTERRUPTED
-from farmd.findings.catalogue.module_commands import NOT_A_STANDBY, STANDBY_TEST_RUNNING
-from farmd.findings.catalogue.restoring import BACKUP_NEEDS_REPLICA, NO_BACKUP_COMMAND
-from farmd.findings.catalogue.trials import NO_STANDBY_TEST, TRIAL_GAVE_WAY
 from farmd.host.cgroups import ControlGroup
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.mirror.datapath.guard_mounts import replica_path
+from farmd.mirror.sandbox.job import STOP_PIPE, BackupJob, SandboxJob, TrialOutcome
 from farmd.model.answers import BackupData, TrialData
 from farmd.model.runtime.events import ModuleEventType
 from farmd.modules import memory
@@ -48,7 +49,6 @@ from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.outside import EmitWithCause
 from farmd.modules.supervisor import ModuleSupervisor
 from farmd.modules.trial_record import TrialRecord
-from farmd.sandbox.job import STOP_PIPE, BackupJob, SandboxJob, TrialOutcome
 
 PASSED = ModuleEventType.TRIAL_PASSED
 FAILED = ModuleEventType.TRIAL_FAILED

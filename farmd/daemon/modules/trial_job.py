@@ -7,16 +7,16 @@ import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
+from farmd.base.findings.catalogue.trials import NO_STANDBY_TEST, NO_STANDBY_TEST_OF_GUESTS
 from farmd.base.phrases import listed
 from farmd.config import libvirt_guests, stacks
 from farmd.config.farm.values import THIS_NODE
 from farmd.config.module.values import CheckKind, CheckPhase, ModuleAction
-from farmd.findings.catalogue.trials import NO_STANDBY_TEST, NO_STANDBY_TEST_OF_GUESTS
 from farmd.host import command, systemd
 from farmd.mirror.connection.agent_calls import TrialRequest
+from farmd.mirror.sandbox.job import DrillProgram, SandboxApplication, SandboxJob, SandboxUnit
 from farmd.modules import catalogue
 from farmd.modules.supervisor import ModuleSupervisor
-from farmd.sandbox.job import DrillProgram, SandboxApplication, SandboxJob, SandboxUnit
 
 WHOLE_SCRIPT = "trial"
 QUERY_SCRIPT = "trial_query"

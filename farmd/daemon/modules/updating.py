@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Leaves a module's application to the package manager while that updates it (see `farmd.install.dpkg_hook`).
+"""Leaves a module's application to the package manager while that updates it (see `farmd.mirror.dpkg_hook`).
 
 Otherwise: 1. A package's script stops the database. 2. farmd starts it again, from the old files or from half of the
 new ones. On a standby the application could even start in a scratch directory, and serve clients from there.
@@ -11,8 +11,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue.updates import UPDATE_IN_PLACE
 from farmd.daemon.modules.footprint import InstallationData, installation
-from farmd.findings.catalogue.updates import UPDATE_IN_PLACE
 from farmd.host import dpkg, systemd
 from farmd.mirror.datapath import package_update
 from farmd.modules.outside import EmitWithCause

@@ -15,20 +15,17 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-import farmd.uploads
-from farmd.apps import layout
+import farmd.files.upload_folders
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.durable import replace_file
 from farmd.base.files.state_file import StateFile
+from farmd.base.findings.catalogue.upload_folders import KEPT_UPLOADS_UNREAD
 from farmd.base.net.codec import from_json
 from farmd.config.farm.values import FarmConfig
 from farmd.config.upload_folders import STACK_UPLOADS, UploadFolder, application_uploads
 from farmd.daemon.runtime.controller import Controller, StepResult
-from farmd.findings.catalogue.upload_folders import KEPT_UPLOADS_UNREAD
-from farmd.host import systemd
-from farmd.host.net import sockets
-from farmd.uploads.records import (
+from farmd.files.upload_folders.records import (
     HOMES,
     STATUS_FOLDER,
     AgentSettings,
@@ -39,6 +36,9 @@ from farmd.uploads.records import (
     PeerDevice,
     unit_of,
 )
+from farmd.host import systemd
+from farmd.host.net import sockets
+from farmd.modules.apps import layout
 
 _SETTINGS_FOLDER = "uploads"
 """Has a settings file for each agent. The unit names that path, too."""
@@ -77,7 +77,7 @@ class AgentKeeper:
             port=folder.port,
             user=user,
             make_as=FolderOwner(user, user, 0o755) if user else learned_owner,
-            stamp=f"{farmd.__version__} {os.stat(farmd.uploads.__file__).st_ctime_ns}",
+            stamp=f"{farmd.__version__} {os.stat(farmd.files.upload_folders.__file__).st_ctime_ns}",
         )
         known = self._stored.peers if self._stored else {}
         self._set_devices({node: peer.device for node, peer in known.items()})
@@ -143,7 +143,7 @@ class AgentKeeper:
             sockets.end(link for link in own if self.folder.port in (link.vport, link.cport) and not link.lingering)
 
     async def run_program(self, command: str, **request: object) -> Any:
-        """Run `command` of `farmd.uploads` with the arguments `request`, and return any answer. Raises FarmError."""
+        """Run `command` of the agent's program with `request`, and return its answer. Raises FarmError."""
         with tempfile.NamedTemporaryFile("w", dir=self._config.run_dir, prefix="uploads-") as file:
             json.dump(request, file)
             file.flush()
@@ -181,4 +181,4 @@ class FormerUploadFolders(Controller):
 
 
 def _argv(command: str, *files: Path) -> list[str]:
-    return [sys.executable, "-I", "-m", "farmd.uploads", command, *map(str, files)]
+    return [sys.executable, "-I", "-m", "farmd.files.upload_folders", command, *map(str, files)]

@@ -13,6 +13,8 @@ from typing import Any, ClassVar, cast
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue.upload_folders import HELD_DELETION_GREW, NO_HELD_DELETION, NO_SUCH_UPLOAD_FOLDER
+from farmd.base.findings.finding import Finding
 from farmd.base.net.codec import from_json, to_json
 from farmd.base.phrases import counted
 from farmd.cluster.engine.report import EngineReport
@@ -25,8 +27,9 @@ from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
-from farmd.findings.catalogue.upload_folders import HELD_DELETION_GREW, NO_HELD_DELETION, NO_SUCH_UPLOAD_FOLDER
-from farmd.findings.finding import Finding
+from farmd.files.upload_folders import review
+from farmd.files.upload_folders.gate import UploadGate
+from farmd.files.upload_folders.records import AgentState, CopyReport, CopyStatus
 from farmd.model.cluster.nodes import NodeId, Role
 from farmd.model.cluster.unavailability import Unavailability
 from farmd.model.plans import ChangePlan, PlanStep, Risk
@@ -39,9 +42,6 @@ from farmd.model.upload_folders import (
     UndeletedData,
     UploadFolderData,
 )
-from farmd.uploads import review
-from farmd.uploads.gate import UploadGate
-from farmd.uploads.records import AgentState, CopyReport, CopyStatus
 
 _REPORTS = "/v1/upload-folders/reports"
 _ASK_S = 2.0

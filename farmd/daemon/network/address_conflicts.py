@@ -11,17 +11,17 @@ from contextlib import suppress
 from time import monotonic
 
 from farmd.base.errors import FarmError, KernelError
+from farmd.base.findings.catalogue.network import ADDRESS_CLAIMED, VIP_CLAIMED, VIP_CLAIMED_AT_SPARE_MAC
+from farmd.base.findings.finding import Finding
 from farmd.base.net.packet_socket import PacketSocket
 from farmd.base.waiting import readable
 from farmd.cluster.engine.calls import AnnounceVips
 from farmd.cluster.engine.kernel.announcer import Whereabouts, announcements
+from farmd.cluster.filter.routes import peer_macs
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.offenders import Offenders
-from farmd.filter.routes import peer_macs
-from farmd.findings.catalogue.network import ADDRESS_CLAIMED, VIP_CLAIMED, VIP_CLAIMED_AT_SPARE_MAC
-from farmd.findings.finding import Finding
 from farmd.host.frames import claims
 from farmd.host.net.addresses import interface_of
 from farmd.host.vips import other_interfaces

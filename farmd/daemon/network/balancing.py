@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Lets this node's shares follow what its clients get: the shell around `farmd.balancing`."""
+"""Lets this node's shares follow what its clients get: the shell around `farmd.cluster.balancing`."""
 
 from __future__ import annotations
 
@@ -9,18 +9,28 @@ from contextlib import closing, suppress
 from math import ceil, inf
 from typing import Any
 
-from farmd.balancing.canary import TrialClients
-from farmd.balancing.core import CALM_S, FULL, STEPS, GroupBalancer, ShareState
-from farmd.balancing.crowding import BucketMove, Crowding
-from farmd.balancing.leaving import LeaveReason, leave_reason
-from farmd.balancing.outliers import failure_in
-from farmd.balancing.reports import NodeReport, pack_reports, unpack_reports
-from farmd.balancing.tallies import NO_TALLIES, RecentClients, Tallies, Window
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue.balancing import (
+    MOST_REQUESTS_FAIL,
+    NODE_FAILS_CLIENTS,
+    NODE_LONG_UNTRIED,
+    NODE_SLOW,
+    NODE_UNTRIED,
+    SHARE_RETURNING,
+)
+from farmd.base.findings.finding import Finding
 from farmd.base.waiting import to_next
+from farmd.cluster.balancing.canary import TrialClients
+from farmd.cluster.balancing.core import CALM_S, FULL, STEPS, GroupBalancer, ShareState
+from farmd.cluster.balancing.crowding import BucketMove, Crowding
+from farmd.cluster.balancing.leaving import LeaveReason, leave_reason
+from farmd.cluster.balancing.outliers import failure_in
+from farmd.cluster.balancing.reports import NodeReport, pack_reports, unpack_reports
+from farmd.cluster.balancing.tallies import NO_TALLIES, RecentClients, Tallies, Window
 from farmd.cluster.engine.calls import ExchangeTraffic
 from farmd.cluster.engine.settings.engine_config import TRAFFIC_WANTED
+from farmd.cluster.filter.meter import TrafficMeter
 from farmd.cluster.protocol.values.requests import GiveBucket
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.network.client_sockets import ClientSockets
@@ -30,16 +40,6 @@ from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.weights import OwnWeights, WeightLimit
-from farmd.filter.meter import TrafficMeter
-from farmd.findings.catalogue.balancing import (
-    MOST_REQUESTS_FAIL,
-    NODE_FAILS_CLIENTS,
-    NODE_LONG_UNTRIED,
-    NODE_SLOW,
-    NODE_UNTRIED,
-    SHARE_RETURNING,
-)
-from farmd.findings.finding import Finding
 from farmd.model.answers import BalancingData
 from farmd.model.cluster.buckets import ALL_BUCKETS
 from farmd.model.cluster.nodes import NodeId
@@ -272,7 +272,7 @@ class LoadBalancing(Controller):
                 await self._move_addresses(view, group, own, peers)
 
     async def _move_addresses(self, view: View, group: int, own: NodeReport, peers: list[NodeReport]) -> None:
-        """Ask that peers take busy addresses of `group` from this node, if `farmd.balancing.crowding` says so."""
+        """Ask that peers take busy addresses of `group` from this node, if `balancing.crowding` says so."""
         # A far lower weight is that of a small node, a canary, or a slow start.
         takers = {node for node in view.members if 2 * view.weight(group, node) >= own.ceiling}
         for move in self._crowding[group].next_moves(self._groups[group].state, own, peers, takers):

@@ -9,6 +9,7 @@ from contextlib import suppress
 from time import monotonic
 
 from farmd.base.errors import FarmError, KernelError, reason
+from farmd.base.findings.catalogue.bgp import BGP_CANNOT_ANNOUNCE, BGP_DAEMON_DOWN
 from farmd.base.phrases import some_of
 from farmd.base.waiting import in_loose_thread
 from farmd.cluster.engine.calls import Pulse
@@ -16,7 +17,6 @@ from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.daemon.policy.bgp import routing_findings, to_announce
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
-from farmd.findings.catalogue.bgp import BGP_CANNOT_ANNOUNCE, BGP_DAEMON_DOWN
 from farmd.host.net import interfaces, link_state, sockets
 from farmd.host.net.listeners import Listener
 from farmd.host.net.netlink import talk

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Takes `farmctl block`, and keeps this node's list equal to the others': the shell around `farmd.blocking`."""
+"""Takes `farmctl block`, and keeps this node's list equal to the others': the shell around `farmd.cluster.blocking`."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ from starlette.requests import Request
 
 from farmd.base.clock import CLOCK_SET
 from farmd.base.errors import FarmError, reason
+from farmd.base.findings.catalogue import blocking
 from farmd.base.phrases import listed
-from farmd.blocking.command import BlockBody, BlockCommand, block_plan, carry_out, checked
-from farmd.blocking.replica import BlockReplica, ChangesPage, addresses_in
+from farmd.cluster.blocking.command import BlockBody, BlockCommand, block_plan, carry_out, checked
+from farmd.cluster.blocking.replica import BlockReplica, ChangesPage, addresses_in
+from farmd.cluster.filter.meter import TrafficMeter
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.daemon.network.client_sockets import ClientSockets
 from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute, Query
-from farmd.filter.meter import TrafficMeter
-from farmd.findings.catalogue import blocking
 from farmd.host.net import addresses, sockets
 from farmd.model.answers import Operation
 from farmd.model.cluster.nodes import NodeId

@@ -6,14 +6,14 @@ from __future__ import annotations
 import time
 from collections import Counter
 
+from farmd.cluster.filter.reasons import Verdict
+from farmd.cluster.filter.sessions import PROBE_PORTS
+from farmd.cluster.filter.tap import Sample, Tap, WantedPackets
+from farmd.cluster.trace.packets import read_frame
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.network.client_sockets import ClientSockets
-from farmd.filter.reasons import Verdict
-from farmd.filter.sessions import PROBE_PORTS
-from farmd.filter.tap import Sample, Tap, WantedPackets
 from farmd.model.answers import BusyClientData
 from farmd.model.network.rules import Address
-from farmd.trace.packets import read_frame
 
 SAMPLE_S = 1.0
 _WANTED = WantedPackets(frozenset({Verdict.PASS}), rate=2000)

@@ -9,9 +9,9 @@ from contextlib import closing
 from dataclasses import dataclass, replace
 from time import monotonic
 
+from farmd.cluster.filter.hash import bucket_of
+from farmd.cluster.filter.meter import TrafficMeter
 from farmd.config.farm.values import FarmConfig
-from farmd.filter.hash import bucket_of
-from farmd.filter.meter import TrafficMeter
 from farmd.host.net import conntrack, interfaces, link_state, sockets
 from farmd.host.net.socket_activity import activities
 from farmd.host.net.sockets import Connection

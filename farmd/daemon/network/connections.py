@@ -20,11 +20,11 @@ from farmd.cluster.engine.calls import ForgetHeld, SetConnections
 from farmd.cluster.engine.nat import NatWatch
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.engine.socket_counter import PortCounter, SocketCount, SocketCounter
+from farmd.cluster.filter.hash import bucket_of
+from farmd.cluster.filter.sessions import sessions_since
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
-from farmd.filter.hash import bucket_of
-from farmd.filter.sessions import sessions_since
 from farmd.host.net import conntrack, interfaces, link_state, sockets
 from farmd.host.net.sockets import Connection
 from farmd.model.cluster.bitmaps import Bitmaps

@@ -8,12 +8,12 @@ from contextlib import suppress
 
 from farmd.base.clock import refuse_time_namespace
 from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue.network import NO_KERNEL_FENCE
+from farmd.base.findings.finding import Finding
+from farmd.cluster.filter.control import purge
+from farmd.cluster.filter.lone_fence import LoneFence
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, ControllerStatus, StepResult
-from farmd.filter.control import purge
-from farmd.filter.lone_fence import LoneFence
-from farmd.findings.catalogue.network import NO_KERNEL_FENCE
-from farmd.findings.finding import Finding
 from farmd.host.net.routes import FAR, first_hop
 from farmd.host.vips.routed import hops_to
 

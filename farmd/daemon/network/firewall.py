@@ -28,6 +28,10 @@ from starlette.requests import Request
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue.api import NOT_A_PORT_RANGE
+from farmd.base.findings.catalogue.host import MIRROR_PORT_CLOSED, PORT_CLOSED, PORT_REJECTS, PORT_UNTESTED
+from farmd.base.findings.catalogue.usage import BAD_NETWORK
+from farmd.base.findings.finding import Finding
 from farmd.base.net.tcp_probe import refusal
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig, Member
@@ -36,10 +40,6 @@ from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEv
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
-from farmd.findings.catalogue.api import NOT_A_PORT_RANGE
-from farmd.findings.catalogue.host import MIRROR_PORT_CLOSED, PORT_CLOSED, PORT_REJECTS, PORT_UNTESTED
-from farmd.findings.catalogue.usage import BAD_NETWORK
-from farmd.findings.finding import Finding
 from farmd.host.firewall import control, needs
 from farmd.host.firewall.openings import Opening, port_range
 from farmd.host.net.listeners import Listener

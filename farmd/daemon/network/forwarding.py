@@ -19,12 +19,12 @@ from contextlib import closing, suppress
 from time import monotonic
 
 from farmd.base.errors import KernelError
+from farmd.base.findings.catalogue.network import FORWARDED_FRAMES_DROPPED
+from farmd.base.findings.finding import Finding
 from farmd.base.net.packet_socket import queued
+from farmd.cluster.filter.routes import KernelRoutes
+from farmd.cluster.filter.tables import forwarding_mac_prefix
 from farmd.config.farm.values import FarmConfig
-from farmd.filter.routes import KernelRoutes
-from farmd.filter.tables import forwarding_mac_prefix
-from farmd.findings.catalogue.network import FORWARDED_FRAMES_DROPPED
-from farmd.findings.finding import Finding
 from farmd.host.frames.neighbour import ETH_P_FARM
 from farmd.host.frames.packet_filter import accept_if, bytes_at, open_capture
 from farmd.host.frames.reach import FRAME_BYTES, FrameSigner

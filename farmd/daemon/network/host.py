@@ -18,19 +18,7 @@ from functools import partial
 from time import monotonic
 
 from farmd.base.errors import FarmError, KernelError
-from farmd.cluster.engine.calls import AnnounceVips, SetHost
-from farmd.config.farm.values import Delivery, FarmConfig
-from farmd.daemon.network.address_conflicts import AddressConflicts
-from farmd.daemon.network.forwarding import ForwardingProbes
-from farmd.daemon.network.listeners import UnservedRules
-from farmd.daemon.policy.health import named
-from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
-from farmd.daemon.runtime.engine import EngineSupervisor
-from farmd.daemon.runtime.offenders import Offenders
-from farmd.filter.control import Filter
-from farmd.filter.routes import duplicate_macs
-from farmd.filter.safeguards import SafeguardCheck
-from farmd.findings.catalogue.network import (
+from farmd.base.findings.catalogue.network import (
     DUPLICATE_MAC,
     HOST_CANNOT_ANSWER,
     HOST_ISOLATED,
@@ -40,8 +28,20 @@ from farmd.findings.catalogue.network import (
     VIRTUAL_MAC_TAKEN,
     VIRTUAL_MAC_UNHEARD,
 )
-from farmd.findings.catalogue.traffic import NO_LISTENER_YET
-from farmd.findings.finding import Finding, parts_of
+from farmd.base.findings.catalogue.traffic import NO_LISTENER_YET
+from farmd.base.findings.finding import Finding, parts_of
+from farmd.cluster.engine.calls import AnnounceVips, SetHost
+from farmd.cluster.filter.control import Filter
+from farmd.cluster.filter.routes import duplicate_macs
+from farmd.cluster.filter.safeguards import SafeguardCheck
+from farmd.config.farm.values import Delivery, FarmConfig
+from farmd.daemon.network.address_conflicts import AddressConflicts
+from farmd.daemon.network.forwarding import ForwardingProbes
+from farmd.daemon.network.listeners import UnservedRules
+from farmd.daemon.policy.health import named
+from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
+from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.daemon.runtime.offenders import Offenders
 from farmd.host.frames import impostor, reach, solicited
 from farmd.host.frames.reach import Reach
 from farmd.host.net import interfaces

@@ -12,6 +12,13 @@ from time import time
 
 from farmd.base.errors import FarmError
 from farmd.base.files.state_file import StateFile
+from farmd.base.findings.catalogue.proxy import (
+    ACME_ACCOUNT_MISSING,
+    HOST_CERTIFICATE_LIMITED,
+    HOST_CERTIFICATE_REFUSED,
+    HOST_NOT_IN_DNS,
+)
+from farmd.base.findings.finding import Finding
 from farmd.base.phrases import some_of
 from farmd.base.privacy import private
 from farmd.config.farm.values import FarmConfig
@@ -20,16 +27,9 @@ from farmd.config.module.values import CertificateSource
 from farmd.daemon.network.proxies import NodeProxies
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
-from farmd.findings.catalogue.proxy import (
-    ACME_ACCOUNT_MISSING,
-    HOST_CERTIFICATE_LIMITED,
-    HOST_CERTIFICATE_REFUSED,
-    HOST_NOT_IN_DNS,
-)
-from farmd.findings.finding import Finding
 from farmd.host import command, systemd
-from farmd.proxy.certificate_orders import CertificateOrder, HostOrders, OrderFailure, next_order, read_failure
-from farmd.proxy.certificates import covered_hosts, read_certificate
+from farmd.modules.proxy.certificate_orders import CertificateOrder, HostOrders, OrderFailure, next_order, read_failure
+from farmd.modules.proxy.certificates import covered_hosts, read_certificate
 
 _UNIT = "farm-certificate"
 _ORDER_S = 3600

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Moves keep-alive connections off this node when it is ejected, sheds clients, is drained or is rolled.
 
-First the web server is reloaded gracefully, so that it closes them itself. `farmd.balancing.leaving` decides on resets.
+First the web server is reloaded gracefully, so that it closes them itself. `farmd.cluster.balancing.leaving` decides on
+resets.
 """
 
 from __future__ import annotations
@@ -14,10 +15,11 @@ from dataclasses import dataclass, field
 from math import inf
 from time import thread_time
 
-from farmd.balancing.leaving import LeaveReason, Trickle, is_at_rest, may_reset
 from farmd.base.errors import FarmError
 from farmd.base.phrases import counted, listed
+from farmd.cluster.balancing.leaving import LeaveReason, Trickle, is_at_rest, may_reset
 from farmd.cluster.engine.report import EngineReport
+from farmd.cluster.filter.meter import TrafficMeter
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import MoveConnections
 from farmd.daemon.network.balancing import LoadBalancing
@@ -25,7 +27,6 @@ from farmd.daemon.network.client_sockets import ClientSocket, ClientSockets
 from farmd.daemon.policy.health import shared_groups
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
-from farmd.filter.meter import TrafficMeter
 from farmd.host import systemd
 from farmd.host.net import sockets
 from farmd.host.net.sockets import Connection

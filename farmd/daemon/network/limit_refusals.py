@@ -7,12 +7,12 @@ import asyncio
 from collections import Counter, deque
 from dataclasses import dataclass
 
+from farmd.base.findings.catalogue.limits import CLIENTS_LIMITED
+from farmd.base.findings.finding import Finding
 from farmd.base.phrases import counted
+from farmd.cluster.filter.limits import KernelLimits
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
-from farmd.filter.limits import KernelLimits
-from farmd.findings.catalogue.limits import CLIENTS_LIMITED
-from farmd.findings.finding import Finding
 from farmd.model.refusals import LimitedRules
 
 RECENT_S = 300.0

@@ -10,11 +10,11 @@ import asyncio
 from pathlib import Path
 
 from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue.links import LINK_FULL
+from farmd.base.findings.finding import Finding
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
-from farmd.findings.catalogue.links import LINK_FULL
-from farmd.findings.finding import Finding
 
 _LEAST_MBIT = 5
 """Less fills no link, and may be the heartbeats themselves."""

@@ -8,12 +8,12 @@ from dataclasses import dataclass, field
 from itertools import islice
 
 from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue.probes import NETWORK_ALWAYS_SPLIT, NETWORK_SPLIT, PACKETS_LOST, PACKETS_LOST_BETWEEN
+from farmd.base.findings.finding import Finding
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.network.probe_peers import ProbePeer
 from farmd.daemon.policy.link_record import LinkRecord
 from farmd.daemon.runtime.controller import Controller, StepResult
-from farmd.findings.catalogue.probes import NETWORK_ALWAYS_SPLIT, NETWORK_SPLIT, PACKETS_LOST, PACKETS_LOST_BETWEEN
-from farmd.findings.finding import Finding
 from farmd.host.frames.link_probe import LinkProbe
 from farmd.host.net.networks import Networks, links_of, neighbours
 from farmd.model.cluster.nodes import NodeId

@@ -13,11 +13,11 @@ from farmd.base.files.state_file import StateFile
 from farmd.base.net.tcp_probe import refusal
 from farmd.cluster.engine.calls import SetSilent
 from farmd.cluster.engine.report import EngineReport
+from farmd.cluster.filter.control import Filter
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.policy.health import no_listener_text, unserved
 from farmd.daemon.runtime.controller import EmitEvent
 from farmd.daemon.runtime.engine import EngineSupervisor
-from farmd.filter.control import Filter
 from farmd.host.net.listeners import Listener
 from farmd.model.cluster.unavailability import Unavailability
 from farmd.model.network.rules import Protocol, Rule

@@ -9,11 +9,11 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 
 from farmd.base.errors import FarmError, KernelError
+from farmd.cluster.filter.control import Filter
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.daemon.policy.health import is_in_force
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
-from farmd.filter.control import Filter
 from farmd.host.net.addresses import places
 from farmd.host.vips import local_routes
 from farmd.host.vips.local_routes import WayOut

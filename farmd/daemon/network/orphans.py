@@ -13,11 +13,11 @@ from functools import partial
 
 from farmd.base.errors import FarmError
 from farmd.cluster.engine.report import EngineReport
+from farmd.cluster.filter.fence import take_shared_connections
+from farmd.cluster.filter.hash import bucket_of
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
-from farmd.filter.fence import take_shared_connections
-from farmd.filter.hash import bucket_of
 from farmd.host.frames.waking import wake_each
 from farmd.model.cluster.view import View
 from farmd.model.network.rules import ClientConnection, Protocol, RuleBook

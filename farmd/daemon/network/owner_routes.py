@@ -8,12 +8,12 @@ import time
 
 from farmd.base.errors import FarmError
 from farmd.base.files.state_file import StateFile
+from farmd.base.findings.catalogue.modules import ROUTE_NOT_SET
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import ModuleRoute
 from farmd.daemon.policy.health import owned_modules
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
-from farmd.findings.catalogue.modules import ROUTE_NOT_SET
 from farmd.host.net.changes import KernelChanges
 from farmd.host.vips import owner_routes
 from farmd.model.runtime.events import EventType

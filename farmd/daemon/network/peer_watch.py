@@ -15,21 +15,21 @@ from dataclasses import replace
 from datetime import datetime
 from math import inf
 
-from farmd.access.passes import VALID_S
 from farmd.base.clock import CLOCK_SET, wall_lead_s
 from farmd.base.errors import FarmError, PeerError, TimedOut
+from farmd.base.findings.catalogue.accounts import PASS_EXPIRED
+from farmd.base.findings.catalogue.founding import PEER_CERTIFICATE_REJECTED
+from farmd.base.findings.catalogue.unasked import NODE_UNASKED
 from farmd.base.net.tcp_probe import refusal
 from farmd.base.phrases import duration
 from farmd.client import read_answer
 from farmd.config.farm.values import API_PORT, FarmConfig, Member
+from farmd.control.access.passes import VALID_S
+from farmd.control.revisions.files import AUTHORITY
 from farmd.daemon.policy.peer_record import SKEW_S, Obstacle, PeerRecord, PeerReply
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.findings.catalogue.accounts import PASS_EXPIRED
-from farmd.findings.catalogue.founding import PEER_CERTIFICATE_REJECTED
-from farmd.findings.catalogue.unasked import NODE_UNASKED
 from farmd.model.cluster.nodes import NodeId
-from farmd.revisions.files import AUTHORITY
 
 _CALM_S = 15.0
 """Seconds between two rounds while all answer. With `PATIENCE_S`, a fault shows within a minute."""

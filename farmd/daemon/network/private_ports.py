@@ -15,11 +15,11 @@ from pathlib import Path
 
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.state_file import StateFile
+from farmd.base.findings.catalogue.reach import PORTS_UNGUARDED, START_UNGUARDED
 from farmd.base.waiting import readable
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.reach import reach_of
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, ControllerStatus, EmitEvent, StepResult
-from farmd.findings.catalogue.reach import PORTS_UNGUARDED, START_UNGUARDED
 from farmd.host.firewall import private
 from farmd.host.firewall.private import PortGuard
 from farmd.host.net.interfaces import kernel_links

@@ -15,11 +15,11 @@ from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.cluster.view import View
 from farmd.model.measured.proxy import NO_REQUESTS, ProxiedNodeData, ProxiedState, ProxyData, RequestCounts
-from farmd.proxy import runtime
-from farmd.proxy.hangs import HangWatch
-from farmd.proxy.routing import RECENT_S, NodeOutliers, ProxyRouting, route
-from farmd.proxy.runtime import ProxyReading, ServerReading
-from farmd.proxy.template import ProxyBackends, ProxySite, keeps_addresses
+from farmd.modules.proxy import runtime
+from farmd.modules.proxy.hangs import HangWatch
+from farmd.modules.proxy.routing import RECENT_S, NodeOutliers, ProxyRouting, route
+from farmd.modules.proxy.runtime import ProxyReading, ServerReading
+from farmd.modules.proxy.template import ProxyBackends, ProxySite, keeps_addresses
 
 _PEERS_S = 3.0
 _LATELY_S = 45.0

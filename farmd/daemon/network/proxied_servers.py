@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Keeps this node's web servers seeing the clients behind the proxies: the shell around `farmd.proxy.web_server`."""
+"""Keeps this node's web servers seeing the clients behind the proxies: the shell around `proxy.web_server`."""
 
 from __future__ import annotations
 
@@ -15,6 +15,8 @@ from pathlib import Path
 from time import monotonic
 
 from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue import proxied_servers
+from farmd.base.findings.finding import Finding
 from farmd.base.net.codec import from_json, to_json
 from farmd.base.net.tcp_probe import refusal
 from farmd.base.phrases import some_of
@@ -24,12 +26,10 @@ from farmd.config.shared_paths import PROXY_SETTINGS_FILE
 from farmd.daemon.policy.eligibility import MET, unknown
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.eligibility import Eligibility
-from farmd.findings.catalogue import proxied_servers
-from farmd.findings.finding import Finding
 from farmd.host import systemd
 from farmd.model.cluster.nodes import Role
-from farmd.proxy import web_server
-from farmd.proxy.web_server import ServerReport, TrustFault, TrustWish
+from farmd.modules.proxy import web_server
+from farmd.modules.proxy.web_server import ServerReport, TrustFault, TrustWish
 
 _RECORD = "web-servers.json"
 _CONDITION = "client addresses"
@@ -67,7 +67,7 @@ class FormerProxiedServers(Controller):
         return StepResult(again_s=UNTIL_WOKEN)
 
     async def _run(self, wish: TrustWish) -> list[ServerReport]:
-        """Run `farmd.proxy.web_server` as root to configure the web servers for `wish`, and return its reports.
+        """Run `farmd.modules.proxy.web_server` as root to configure the web servers for `wish`, and return its reports.
 
         Raises OSError and FarmError.
         """

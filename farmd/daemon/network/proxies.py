@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Keeps the servers of this node's HAProxies as the view has them: the shell around `farmd.proxy`."""
+"""Keeps the servers of this node's HAProxies as the view has them: the shell around `farmd.modules.proxy`."""
 
 from __future__ import annotations
 
@@ -14,6 +14,8 @@ from time import monotonic, time
 from typing import Any
 
 from farmd.base.errors import FarmError, reason
+from farmd.base.findings.catalogue.proxy import PROXY_OUTDATED, SITE_WITHOUT_PROXY
+from farmd.base.findings.finding import Finding
 from farmd.base.waiting import to_next
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.proxy_keys import idle_keys
@@ -26,8 +28,6 @@ from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, 
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
-from farmd.findings.catalogue.proxy import PROXY_OUTDATED, SITE_WITHOUT_PROXY
-from farmd.findings.finding import Finding
 from farmd.host import cgroups, stalls, systemd
 from farmd.host.net.listeners import listeners
 from farmd.model.cluster.nodes import NodeId, Role
@@ -39,10 +39,10 @@ from farmd.model.measured.proxy import (
 )
 from farmd.model.network.rules import Protocol
 from farmd.model.runtime.events import EventType
-from farmd.proxy import files, runtime
-from farmd.proxy.certificates import ProxyCertificate, covered_hosts, expiry_findings
-from farmd.proxy.runtime import ProxyReading
-from farmd.proxy.template import SECURE_HOSTS, ProxySite, Routings
+from farmd.modules.proxy import files, runtime
+from farmd.modules.proxy.certificates import ProxyCertificate, covered_hosts, expiry_findings
+from farmd.modules.proxy.runtime import ProxyReading
+from farmd.modules.proxy.template import SECURE_HOSTS, ProxySite, Routings
 
 _BUSY_S = 0.25
 _VIEW_S = 2.0

@@ -7,14 +7,14 @@ import asyncio
 from collections.abc import Mapping, Set
 
 from farmd.base.errors import FarmError, reason
-from farmd.blocking.replica import BlockReplica
+from farmd.base.findings.catalogue.limits import BLOCKS_NOT_IN_PROXY
+from farmd.cluster.blocking.replica import BlockReplica
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
-from farmd.findings.catalogue.limits import BLOCKS_NOT_IN_PROXY
 from farmd.model.cluster.nodes import Role
 from farmd.model.network.networks import PackedNetwork
-from farmd.proxy.blocks import NetworkMap
-from farmd.proxy.template import BLOCKED, PASSING, ProxySite
+from farmd.modules.proxy.blocks import NetworkMap
+from farmd.modules.proxy.template import BLOCKED, PASSING, ProxySite
 
 
 class ProxyBlocks(Controller):

@@ -11,13 +11,13 @@ from dataclasses import dataclass, field
 from math import inf
 from time import thread_time
 
-from farmd.balancing.crowding import WAITS
-from farmd.balancing.tallies import Symptom, Votes, symptoms_of
 from farmd.base.errors import FarmError
+from farmd.base.findings.finding import Finding
+from farmd.cluster.balancing.crowding import WAITS
+from farmd.cluster.balancing.tallies import Symptom, Votes, symptoms_of
+from farmd.cluster.filter.meter import TrafficMeter
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.network.client_sockets import ClientSockets
-from farmd.filter.meter import TrafficMeter
-from farmd.findings.finding import Finding
 from farmd.host.access_log import AccessLog
 from farmd.model.measured.traffic import NO_TRAFFIC, WAITS_MS, WITH_SESSIONS, Outcomes, RuleTraffic
 

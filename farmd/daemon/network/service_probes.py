@@ -17,8 +17,15 @@ from contextlib import suppress
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError, KernelError
 from farmd.base.files.state_file import StateFile
+from farmd.base.findings.catalogue.probes import (
+    FLOATING_SERVICE_ENDED,
+    UDP_UNPROBED,
+)
+from farmd.base.findings.catalogue.traffic import NETWORK_CUT_OFF
+from farmd.base.findings.finding import Finding
 from farmd.cluster.engine.calls import SetUnanswered
 from farmd.cluster.engine.report import EngineReport
+from farmd.cluster.filter.sessions import PROBE_PORTS, admitting
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.network.link_probes import LinkProbes
 from farmd.daemon.network.probe_peers import MOST_PROBES, ProbePeer, ProbePeers, probe_of
@@ -30,13 +37,6 @@ from farmd.daemon.policy.probe_verdict import NETWORKS, ROUTERS, ProbeVerdicts, 
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
-from farmd.filter.sessions import PROBE_PORTS, admitting
-from farmd.findings.catalogue.probes import (
-    FLOATING_SERVICE_ENDED,
-    UDP_UNPROBED,
-)
-from farmd.findings.catalogue.traffic import NETWORK_CUT_OFF
-from farmd.findings.finding import Finding
 from farmd.host.frames.client_probe import Outcome
 from farmd.host.frames.gateway import reachable
 from farmd.host.net import interfaces

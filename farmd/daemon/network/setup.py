@@ -9,11 +9,11 @@ from contextlib import suppress
 from farmd.base.errors import FarmError, KernelError
 from farmd.base.log import log
 from farmd.cluster.engine.config_store import KeyedConfig
+from farmd.cluster.filter.control import Filter, purge
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.network.connections import OldConnections
 from farmd.daemon.network.local_routes import before_vips
 from farmd.daemon.runtime.configs import LocalConfigs, with_interfaces
-from farmd.filter.control import Filter, purge
 from farmd.host.frames import reach
 from farmd.host.net import addresses, interfaces
 from farmd.host.vips import answering, changes, local_routes, other_interfaces, setup

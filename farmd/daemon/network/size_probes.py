@@ -12,6 +12,8 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 
 from farmd.base.errors import FarmError
 from farmd.base.files.state_file import StateFile
+from farmd.base.findings.catalogue.probes import LARGE_FRAMES_LOST, LARGE_FRAMES_LOST_BETWEEN
+from farmd.base.findings.finding import Finding
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.network.probe_peers import ProbePeer, ProbePeers
@@ -20,8 +22,6 @@ from farmd.daemon.policy.probe_sizes import LargeFrames, SizedPeer, SizeRecord, 
 from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.eligibility import Eligibility
-from farmd.findings.catalogue.probes import LARGE_FRAMES_LOST, LARGE_FRAMES_LOST_BETWEEN
-from farmd.findings.finding import Finding
 from farmd.host.net.networks import Networks, links_of, path_mtu
 from farmd.model.cluster.nodes import NodeId
 

@@ -11,8 +11,8 @@ from farmd.config.module.proxying import STATIC_UNIT_PREFIX
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.host import systemd
 from farmd.model.cluster.nodes import Role
-from farmd.proxy import static
-from farmd.proxy.stock_nginx import NGINX_UNIT, is_stock_nginx
+from farmd.modules.proxy import static
+from farmd.modules.proxy.stock_nginx import NGINX_UNIT, is_stock_nginx
 
 _STOCK_PORT = 80
 _STOP_S = 30.0

@@ -12,9 +12,9 @@ from ipaddress import IPv6Address, ip_address
 
 from starlette.requests import Request
 
+from farmd.base.findings.catalogue.keepalived import SURVEY_MALFORMED
 from farmd.daemon.runtime.controller import Controller
 from farmd.daemon.runtime.routes import ApiRoute
-from farmd.findings.catalogue.keepalived import SURVEY_MALFORMED
 from farmd.host.frames.claims import claims
 from farmd.host.frames.client_probe import ClientProbe, Outcome, ask
 from farmd.host.net import interfaces

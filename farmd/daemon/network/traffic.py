@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The one source of this node's traffic figures: the shell around `farmd.traffic`."""
+"""The one source of this node's traffic figures: the shell around `farmd.status.traffic`."""
 
 from __future__ import annotations
 
@@ -11,13 +11,15 @@ from dataclasses import replace
 
 from starlette.requests import Request
 
-from farmd.balancing.outliers import PROOF
-from farmd.balancing.tallies import Symptom, Votes, Window
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
 from farmd.base.files.state_file import StateFile
+from farmd.base.findings.catalogue.access_logs import ACCESS_LOG_SILENT
 from farmd.base.shared import SharedAnswer
 from farmd.base.waiting import to_next
+from farmd.cluster.balancing.outliers import PROOF
+from farmd.cluster.balancing.tallies import Symptom, Votes, Window
+from farmd.cluster.filter.meter import TrafficMeter
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.network.balancing import LoadBalancing
 from farmd.daemon.network.busiest import SAMPLE_S, busiest_clients
@@ -25,15 +27,13 @@ from farmd.daemon.network.client_sockets import ClientSockets
 from farmd.daemon.network.proxies import NodeProxies
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, StepResult
 from farmd.daemon.runtime.routes import ApiRoute, Query
-from farmd.filter.meter import TrafficMeter
-from farmd.findings.catalogue.access_logs import ACCESS_LOG_SILENT
 from farmd.model.answers import BusiestClients, TrafficHistoryData
 from farmd.model.measured.statuses import StatusCounts
 from farmd.model.measured.traffic import WITH_SESSIONS
 from farmd.model.network.networks import host_network, pack_network
-from farmd.traffic.history import POINTS, STEPS_S, TrafficRecorder
-from farmd.traffic.ledger import CLIENTS_S, TrafficLedger
-from farmd.traffic.overload import OverloadWatch
+from farmd.status.traffic.history import POINTS, STEPS_S, TrafficRecorder
+from farmd.status.traffic.ledger import CLIENTS_S, TrafficLedger
+from farmd.status.traffic.overload import OverloadWatch
 
 _SHOWN_CLIENTS = 50
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Set
 
+from farmd.base.findings.catalogue.bgp import BGP_NO_SESSION, BGP_NOT_EXPORTED, BGP_NOT_WITHDRAWN, BGP_SESSION_DOWN
+from farmd.base.findings.finding import Finding
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.daemon.policy.health import shared_groups, unserved
-from farmd.findings.catalogue.bgp import BGP_NO_SESSION, BGP_NOT_EXPORTED, BGP_NOT_WITHDRAWN, BGP_SESSION_DOWN
-from farmd.findings.finding import Finding
 from farmd.host.net.listeners import Listener
 from farmd.host.routing_daemons import RoutingState
 from farmd.model.cluster.nodes import NodeId

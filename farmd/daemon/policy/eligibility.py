@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import NamedTuple
 
-from farmd.findings.catalogue.modules import CONDITION_UNKNOWN
-from farmd.findings.finding import Finding
+from farmd.base.findings.catalogue.modules import CONDITION_UNKNOWN
+from farmd.base.findings.finding import Finding
 from farmd.model.cluster.unavailability import Unavailability
 
 MODULE = "module"

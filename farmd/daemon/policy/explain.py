@@ -7,19 +7,19 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from ipaddress import ip_network
 
-from farmd.cluster.engine.report import EngineReport
-from farmd.config.farm.values import ClusterConfig, Delivery, FarmConfig
-from farmd.daemon.policy.probe_frames import ProbeFlow, probe_frames
-from farmd.daemon.policy.traffic import refusal
-from farmd.filter.control import Probe
-from farmd.filter.reasons import Reason, Verdict
-from farmd.findings.catalogue.api import (
+from farmd.base.findings.catalogue.api import (
     NO_RULE_OF_VERSION,
     NO_SUCH_RULE,
     NO_SUCH_VIP,
     NO_VIP_OF_VERSION,
     PACKET_ID_OUT_OF_RANGE,
 )
+from farmd.cluster.engine.report import EngineReport
+from farmd.cluster.filter.control import Probe
+from farmd.cluster.filter.reasons import Reason, Verdict
+from farmd.config.farm.values import ClusterConfig, Delivery, FarmConfig
+from farmd.daemon.policy.probe_frames import ProbeFlow, probe_frames
+from farmd.daemon.policy.traffic import refusal
 from farmd.model.cluster.bitmaps import CLOSED, Bitmaps
 from farmd.model.cluster.buckets import BUCKETS
 from farmd.model.cluster.nodes import NodeId

@@ -8,9 +8,9 @@ from collections.abc import Sequence
 from farmd.base.phrases import duration, listed
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig, Member
-from farmd.diagnosis.alone import risks_of_serving_alone
 from farmd.model.answers import FarmStatus
 from farmd.model.plans import ChangePlan, Needs, PlanStep, Risk
+from farmd.status.diagnosis.alone import risks_of_serving_alone
 
 _UNCHECKED = Risk("forced", "farmd does not check whether the other nodes can serve the clients", Needs.NOTHING)
 

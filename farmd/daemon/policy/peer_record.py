@@ -12,11 +12,11 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
 
+from farmd.base.findings.catalogue import unasked
+from farmd.base.findings.catalogue.probes import LARGE_PACKETS_LOST
+from farmd.base.findings.finding import Finding
 from farmd.base.phrases import duration
 from farmd.config.farm.values import API_PORT
-from farmd.findings.catalogue import unasked
-from farmd.findings.catalogue.probes import LARGE_PACKETS_LOST
-from farmd.findings.finding import Finding
 
 PATIENCE_S = 30.0
 """As long as the engine waits for a farmd that is restarted or upgraded on an overloaded server."""

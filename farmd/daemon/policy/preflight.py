@@ -5,13 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from farmd.base.phrases import listed
-from farmd.cluster.engine.report import EngineReport
-from farmd.cluster.protocol.values.requests import Depart, Drain, Leave, Request, SetWeight
-from farmd.config.farm.values import ClusterConfig, Member
-from farmd.daemon.policy.prediction import Prediction, may_serve_alone
-from farmd.daemon.policy.snapshot import Snapshot
-from farmd.findings.catalogue.member_commands import (
+from farmd.base.findings.catalogue.member_commands import (
     LAST_NODE,
     LAST_NODE_AWAY,
     LAST_NODE_LEAVES,
@@ -22,6 +16,12 @@ from farmd.findings.catalogue.member_commands import (
     UNSERVED_AFTER_UNDO,
     WOULD_LOSE_QUORUM,
 )
+from farmd.base.phrases import listed
+from farmd.cluster.engine.report import EngineReport
+from farmd.cluster.protocol.values.requests import Depart, Drain, Leave, Request, SetWeight
+from farmd.config.farm.values import ClusterConfig, Member
+from farmd.daemon.policy.prediction import Prediction, may_serve_alone
+from farmd.daemon.policy.snapshot import Snapshot
 from farmd.model.cluster.nodes import SILENT, MemberState
 from farmd.model.cluster.unavailability import Unavailability
 from farmd.model.network.rules import Group

@@ -6,10 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
-from farmd.cluster.engine.report import EngineReport
-from farmd.config.farm.values import FarmConfig
-from farmd.daemon.policy.probe_verdict import NETWORKS, ROUTERS, is_port, network_subject, port_subject, rule_and_port
-from farmd.findings.catalogue.probes import (
+from farmd.base.findings.catalogue.probes import (
     FLOATING_PORT_CLOSED,
     PORT_CUT_OFF,
     PROBE_REFUSED,
@@ -18,8 +15,11 @@ from farmd.findings.catalogue.probes import (
     ROUTER_UNREACHABLE,
     WRONG_SOURCE,
 )
-from farmd.findings.catalogue.traffic import NETWORK_CUT_OFF
-from farmd.findings.finding import Finding
+from farmd.base.findings.catalogue.traffic import NETWORK_CUT_OFF
+from farmd.base.findings.finding import Finding
+from farmd.cluster.engine.report import EngineReport
+from farmd.config.farm.values import FarmConfig
+from farmd.daemon.policy.probe_verdict import NETWORKS, ROUTERS, is_port, network_subject, port_subject, rule_and_port
 from farmd.host.frames.client_probe import Outcome
 from farmd.model.answers import ProbeData
 from farmd.model.cluster.nodes import NodeId

@@ -7,14 +7,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from farmd.base.clock import utc_of_boot_ns
-from farmd.cluster.engine.report import EngineReport, PeerReport
-from farmd.config.farm.values import FarmConfig, Member, Profile
-from farmd.daemon.policy.prediction import if_each_fails
-from farmd.daemon.policy.snapshot import Snapshot
-from farmd.daemon.policy.traffic import traffic_findings
-from farmd.daemon.policy.voters import is_overdue, no_vote_to_spare, too_few_votes, voter_change, voter_set_in_force
-from farmd.diagnosis.causes import without_repetitions
-from farmd.findings.catalogue.configuration import (
+from farmd.base.findings.catalogue.configuration import (
     CONFIG_DIFFERS,
     CONFIG_DIFFERS_IN_PORT,
     CONFIG_PENDING,
@@ -26,7 +19,7 @@ from farmd.findings.catalogue.configuration import (
     UNDO_STUCK,
     UNDO_STUCK_NO_FARMD,
 )
-from farmd.findings.catalogue.members import (
+from farmd.base.findings.catalogue.members import (
     FARM_NOT_STARTED,
     NO_LEASE,
     NO_LEASE_HELD_DOWN,
@@ -47,9 +40,9 @@ from farmd.findings.catalogue.members import (
     SERVES_ALONE,
     SERVES_ALONE_PEER_JOINS,
 )
-from farmd.findings.catalogue.patching import PATCH_UNDER_WAY
-from farmd.findings.catalogue.runner import DRAINED_BY_OPERATION, OPERATION_UNDER_WAY, STEP_OF_OPERATION
-from farmd.findings.catalogue.traffic import (
+from farmd.base.findings.catalogue.patching import PATCH_UNDER_WAY
+from farmd.base.findings.catalogue.runner import DRAINED_BY_OPERATION, OPERATION_UNDER_WAY, STEP_OF_OPERATION
+from farmd.base.findings.catalogue.traffic import (
     DRAINED_NODE_SERVES,
     GROUP_UNSERVED,
     NO_LISTENER,
@@ -57,7 +50,13 @@ from farmd.findings.catalogue.traffic import (
     ROLL_UNDER_WAY,
     TWO_DATABASES,
 )
-from farmd.findings.finding import Finding
+from farmd.base.findings.finding import Finding
+from farmd.cluster.engine.report import EngineReport, PeerReport
+from farmd.config.farm.values import FarmConfig, Member, Profile
+from farmd.daemon.policy.prediction import if_each_fails
+from farmd.daemon.policy.snapshot import Snapshot
+from farmd.daemon.policy.traffic import traffic_findings
+from farmd.daemon.policy.voters import is_overdue, no_vote_to_spare, too_few_votes, voter_change, voter_set_in_force
 from farmd.model.answers import (
     EngineData,
     FarmStatus,
@@ -73,6 +72,7 @@ from farmd.model.cluster.nodes import SILENT, MemberState, NodeId, Role
 from farmd.model.cluster.unavailability import Unavailability
 from farmd.model.cluster.view import NO_CONFIG, ConfigId
 from farmd.model.network.rules import at_port
+from farmd.status.diagnosis.causes import without_repetitions
 
 SEND_ERRORS = "send-errors"
 """A key in `EngineReport.dropped`. Unlike the other keys, it counts datagrams that could not be sent."""

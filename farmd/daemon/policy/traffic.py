@@ -6,11 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from farmd.base.clock import utc_of_boot_ns
-from farmd.cluster.engine.report import EngineReport
-from farmd.config.farm.values import FarmConfig
-from farmd.daemon.policy.health import named, shared_groups
-from farmd.daemon.policy.snapshot import Snapshot
-from farmd.findings.catalogue.traffic import (
+from farmd.base.findings.catalogue.traffic import (
     DRAINED_NODE_SERVES,
     FARMD_STOPPED,
     FARMD_STOPPED_IN_GROUP,
@@ -23,7 +19,11 @@ from farmd.findings.catalogue.traffic import (
     PEER_LACKS_PORT,
     PEER_SERVES_UNWELL,
 )
-from farmd.findings.finding import Finding
+from farmd.base.findings.finding import Finding
+from farmd.cluster.engine.report import EngineReport
+from farmd.config.farm.values import FarmConfig
+from farmd.daemon.policy.health import named, shared_groups
+from farmd.daemon.policy.snapshot import Snapshot
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.cluster.unavailability import MEANINGS, Unavailability
 from farmd.model.network.rules import Rule

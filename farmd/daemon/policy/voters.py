@@ -9,11 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from farmd.base.phrases import listed
-from farmd.cluster.engine.report import EngineReport
-from farmd.cluster.engine.settings.engine_config import has_tiebreaker
-from farmd.config.farm.values import Delivery, FarmConfig, Profile
-from farmd.findings.catalogue.members import (
+from farmd.base.findings.catalogue.members import (
     NO_SPARE_VOTE,
     NO_SPARE_VOTE_FOR_MIRROR,
     NO_TIEBREAKER,
@@ -25,7 +21,11 @@ from farmd.findings.catalogue.members import (
     VOTERS_CHANGING_AWAY,
     VOTERS_CHANGING_UNWRITTEN,
 )
-from farmd.findings.finding import Finding
+from farmd.base.findings.finding import Finding
+from farmd.base.phrases import listed
+from farmd.cluster.engine.report import EngineReport
+from farmd.cluster.engine.settings.engine_config import has_tiebreaker
+from farmd.config.farm.values import Delivery, FarmConfig, Profile
 from farmd.model.cluster.nodes import SILENT, MemberState, NodeId
 from farmd.model.cluster.view import NO_BALLOT, NO_VOTER_SET, VoterSet
 

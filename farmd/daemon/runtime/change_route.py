@@ -15,11 +15,11 @@ from typing import Any, cast
 from starlette.requests import Request
 from starlette.responses import Response
 
+from farmd.base.findings.catalogue.api import WRONG_TYPE
+from farmd.base.findings.catalogue.consent import RISK_NEEDS_ADMIN
+from farmd.base.findings.consent import require_consent
 from farmd.base.net.codec import to_json
 from farmd.daemon.runtime.routes import ApiRoute, NoBody, body_from, read_fields
-from farmd.findings.catalogue.api import WRONG_TYPE
-from farmd.findings.catalogue.consent import RISK_NEEDS_ADMIN
-from farmd.findings.consent import require_consent
 from farmd.model.changes import plan_path
 from farmd.model.plans import ChangePlan, Consent, Needs
 from farmd.model.runtime.callers import AccessRole

@@ -25,11 +25,11 @@ from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
 from farmd.cluster.engine.late_undo import LATE_NS
 from farmd.cluster.engine.settings.fingerprint import fingerprint
 from farmd.config.farm.values import FarmConfig
+from farmd.control.revisions import folder
+from farmd.control.revisions.archive import RevisionArchive
 from farmd.host.net import addresses, interfaces
 from farmd.model.cluster.nodes import Role
 from farmd.model.cluster.view import NO_CONFIG, ConfigId
-from farmd.revisions import folder
-from farmd.revisions.archive import RevisionArchive
 
 _STUCK_NS = LATE_NS + 5 * 10**9
 """After so long an undo should be in force: late nodes have stepped aside, and the views for that have started."""

@@ -24,9 +24,9 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from farmd.base.errors import FarmError
+from farmd.base.findings.finding import Finding
 from farmd.base.waiting import is_set_within, to_next
 from farmd.daemon.runtime.routes import ApiRoute
-from farmd.findings.finding import Finding
 from farmd.model.answers import ProblemData
 
 UNTIL_WOKEN = math.inf

@@ -22,6 +22,7 @@ from typing import Any
 
 from farmd import __version__
 from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, TimedOut, reason, writing
+from farmd.base.findings.catalogue.members import BALLOTS_NOT_RAISED, QUORUM_IS_THERE
 from farmd.base.net.rpc import Line
 from farmd.base.shared import SharedAnswer
 from farmd.base.waiting import is_set_within
@@ -34,11 +35,12 @@ from farmd.cluster.engine.succession import LOAD_S
 from farmd.cluster.protocol.values.binary import read_voter_set, voter_set_text
 from farmd.cluster.protocol.values.requests import Leave
 from farmd.config.farm.values import FarmConfig
+from farmd.control.revisions import folder
+from farmd.control.revisions.archive import RevisionArchive
 from farmd.daemon.runtime.configs import LocalConfigs
 from farmd.daemon.runtime.controller import EmitEvent
 from farmd.daemon.runtime.engine_client import EngineClient
 from farmd.daemon.runtime.process import KeptProcess, ProcessEvent
-from farmd.findings.catalogue.members import BALLOTS_NOT_RAISED, QUORUM_IS_THERE
 from farmd.host.launch import LastingProcess, Launcher, reap
 from farmd.model.cluster.bitmaps import CLOSED
 from farmd.model.cluster.buckets import NO_OWNERS
@@ -46,8 +48,6 @@ from farmd.model.cluster.nodes import ENGINE, MAX_NODES
 from farmd.model.cluster.view import NO_BALLOT, VoterSet, voter_set_of_one
 from farmd.model.runtime.events import EventType
 from farmd.registers.voter_disk import VoterDisk
-from farmd.revisions import folder
-from farmd.revisions.archive import RevisionArchive
 
 UNIT = "farm-engine.service"
 _RESTART_PAUSE_S = 1.0

@@ -10,13 +10,13 @@ from typing import Any
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue.member_commands import COMMAND_OVERTAKEN
 from farmd.base.net.declared import Reply
 from farmd.base.net.rpc_format import Message
 from farmd.cluster.engine.calls import EngineCall, RequestView
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.engine.requests import arguments_of
 from farmd.cluster.protocol.values.requests import PROMPT_NS, Depart, Drain, Ready, Request, SetWeight, carried_out
-from farmd.findings.catalogue.member_commands import COMMAND_OVERTAKEN
 from farmd.model.cluster.view import View
 
 MemberRequest = Drain | Ready | Depart | SetWeight

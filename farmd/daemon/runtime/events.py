@@ -26,11 +26,11 @@ from typing import Any
 from farmd.base.clock import utc_text
 from farmd.base.errors import reason
 from farmd.base.files.writer import PatientWriter
+from farmd.base.findings.catalogue import codes_by_event
 from farmd.base.log import log
 from farmd.base.places import EVENTS_FILE
 from farmd.base.terminal import map_texts, printable_line
 from farmd.base.waiting import is_set_within
-from farmd.findings.catalogue import codes_by_event
 from farmd.model.answers import EventData
 
 KEEP = 4096

@@ -18,19 +18,8 @@ from urllib.parse import unquote
 from starlette.requests import Request
 from starlette.responses import Response
 
-from farmd.access import authenticator, passes
 from farmd.base.errors import BadRequest, FarmError
-from farmd.base.net import tls
-from farmd.base.net.http_client import HttpAnswer, HttpLine, StreamPair, exchange
-from farmd.base.net.httpd import read_bytes
-from farmd.base.net.segments import use_small_segments
-from farmd.client import Answer, read_answer
-from farmd.cluster.engine.settings.key_file import read_key_file
-from farmd.config.farm.keyring import KeyRing
-from farmd.config.farm.values import FarmConfig, Member
-from farmd.daemon.runtime.controller import Controller, ControllerStatus
-from farmd.daemon.runtime.routes import ApiRoute
-from farmd.findings.catalogue.api import (
+from farmd.base.findings.catalogue.api import (
     BODY_TOO_LONG,
     NO_AUTHORITY,
     NO_SUCH_FIELD,
@@ -39,12 +28,23 @@ from farmd.findings.catalogue.api import (
     PEER_TIMED_OUT,
     PEER_TOO_OLD,
 )
-from farmd.findings.catalogue.configuration import KEY_FILE_MISSING, REKEY_UNFINISHED
-from farmd.joining.caller import PORT, unreachable
+from farmd.base.findings.catalogue.configuration import KEY_FILE_MISSING, REKEY_UNFINISHED
+from farmd.base.net import tls
+from farmd.base.net.http_client import HttpAnswer, HttpLine, StreamPair, exchange
+from farmd.base.net.httpd import read_bytes
+from farmd.base.net.segments import use_small_segments
+from farmd.client import Answer, read_answer
+from farmd.cluster.engine.settings.key_file import read_key_file
+from farmd.config.farm.keyring import KeyRing
+from farmd.config.farm.values import FarmConfig, Member
+from farmd.control.access import authenticator, passes
+from farmd.control.joining.caller import PORT, unreachable
+from farmd.control.revisions.files import AUTHORITY
+from farmd.daemon.runtime.controller import Controller, ControllerStatus
+from farmd.daemon.runtime.routes import ApiRoute
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.network.rules import Address
 from farmd.model.runtime.callers import AccessRole, Caller
-from farmd.revisions.files import AUTHORITY
 
 ANSWER_S = 5.0
 _MOST_S = 90.0

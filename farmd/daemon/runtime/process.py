@@ -14,11 +14,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from farmd.base.errors import FarmError, TimedOut
+from farmd.base.findings.catalogue.host import PROCESS_NOT_RUNNING, PROCESS_NOT_STARTED, START_FAILED
+from farmd.base.findings.finding import reworded
 from farmd.base.net.rpc import Line
 from farmd.base.net.rpc_format import Message
 from farmd.base.waiting import is_set_within, to_next
-from farmd.findings.catalogue.host import PROCESS_NOT_RUNNING, PROCESS_NOT_STARTED, START_FAILED
-from farmd.findings.finding import reworded
 from farmd.host.launch import LastingProcess, Launcher, launch, reap
 from farmd.host.processes import is_ending, state_of, up_since_ms
 

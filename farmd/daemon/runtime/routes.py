@@ -13,8 +13,7 @@ from typing import Any, NamedTuple, TypeVar, cast, get_args, get_origin, get_typ
 from starlette.requests import Request
 from starlette.responses import Response
 
-from farmd.base.net.httpd import read_object
-from farmd.findings.catalogue.api import (
+from farmd.base.findings.catalogue.api import (
     NO_SUCH_FIELD,
     NO_SUCH_PARAMETER,
     NOT_A_NUMBER,
@@ -22,7 +21,8 @@ from farmd.findings.catalogue.api import (
     VALUE_MISSING,
     WRONG_TYPE,
 )
-from farmd.findings.finding import FindingKind
+from farmd.base.findings.finding import FindingKind
+from farmd.base.net.httpd import read_object
 from farmd.model.runtime.callers import AccessRole
 
 MAX_BODY_BYTES = 64 * 1024

@@ -8,19 +8,19 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from farmd.base.errors import PeerError, writing
+from farmd.base.findings.catalogue.member_commands import TIEBREAKER_UNSAFE, TIEBREAKER_UNUSABLE
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.base.waiting import in_loose_thread
 from farmd.config.farm.values import FarmConfig
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.config.store_url import CREDENTIALS
-from farmd.findings.catalogue.member_commands import TIEBREAKER_UNSAFE, TIEBREAKER_UNUSABLE
+from farmd.control.revisions.files import ClusterFiles
 from farmd.registers.opening import open_store, with_included
 from farmd.registers.store import (
     honours_conditions,
     parse_credentials,
     read_credentials,
 )
-from farmd.revisions.files import ClusterFiles
 
 _ANSWER_S = 8.0
 """The time limit of the test, which writes one register four times. A store may take only one write a second."""

@@ -11,7 +11,7 @@ from dataclasses import astuple
 from typing import TypedDict, cast
 
 from farmd.base.errors import FarmError
-from farmd.findings.catalogue.host import FIREWALL_FAILED
+from farmd.base.findings.catalogue.host import FIREWALL_FAILED
 from farmd.host import systemd
 from farmd.host.firewall.firewalld import Firewalld
 from farmd.host.firewall.nftables import Nftables

@@ -19,7 +19,7 @@ from typing import Any
 
 from farmd.base.errors import writing
 from farmd.base.files.durable import replace_file
-from farmd.findings.catalogue.host import NFT_NOT_LASTING
+from farmd.base.findings.catalogue.host import NFT_NOT_LASTING
 from farmd.host.firewall.openings import (
     ALL_PORTS,
     ANYONE,

@@ -12,7 +12,7 @@ from typing import Protocol
 
 from farmd.base import programs
 from farmd.base.errors import reason
-from farmd.findings.catalogue.host import FIREWALL_FAILED
+from farmd.base.findings.catalogue.host import FIREWALL_FAILED
 
 Network = IPv4Network | IPv6Network
 ANYONE = {4: "0.0.0.0/0", 6: "::/0"}

@@ -9,9 +9,9 @@ from contextlib import ExitStack
 from ipaddress import IPv4Address, IPv6Address
 
 from farmd.base.errors import reason
+from farmd.base.findings.catalogue.system import CANNOT_ASK_ABOUT_VIPS
 from farmd.base.net.packet_socket import PacketSocket, arriving, queued
 from farmd.config.farm.values import Delivery, FarmConfig
-from farmd.findings.catalogue.system import CANNOT_ASK_ABOUT_VIPS
 from farmd.host.frames import neighbour
 from farmd.host.frames.packet_filter import (
     JUMP,

@@ -13,10 +13,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address
 
+from farmd.base.findings.catalogue.system import RAW_SOCKETS_FORBIDDEN
 from farmd.base.lack import is_lack
 from farmd.base.net.packet_socket import PacketSocket
 from farmd.config.farm.values import FarmConfig
-from farmd.findings.catalogue.system import RAW_SOCKETS_FORBIDDEN
 from farmd.host.frames import neighbour
 from farmd.host.net.addresses import interface_of, ipv6_of
 from farmd.model.network.interfaces import InterfaceFacts

@@ -16,8 +16,8 @@ ETH_P_FARM = 0x88B5
 lets it pass.
 
 Three kinds share it, and know their own by its content: those that find out who takes this server's frames
-(`farmd.host.frames.reach`), those of servers that join (`farmd.joining.frames`), and the test of the switch
-(`farmd.doctor.flood`)."""
+(`farmd.host.frames.reach`), those of servers that join (`farmd.control.joining.frames`), and the test of the switch
+(`farmd.interfaces.doctor.flood`)."""
 _BROADCAST = b"\xff" * 6
 _ARP = struct.Struct("!HHBBH6s4s6s4s")
 """Hardware type, protocol type, their lengths, operation, sender's MAC and IP, target's MAC and IP (RFC 826)."""

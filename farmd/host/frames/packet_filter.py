@@ -10,8 +10,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 
 from farmd.base.errors import reason
+from farmd.base.findings.catalogue.system import CANNOT_LISTEN_FOR_FRAMES
 from farmd.base.net.packet_socket import PacketSocket
-from farmd.findings.catalogue.system import CANNOT_LISTEN_FOR_FRAMES
 
 LOAD_WORD, LOAD_HALF, LOAD_BYTE, JUMP, JUMP_IF_EQUAL, RETURN = 0x20, 0x28, 0x30, 0x05, 0x15, 0x06
 _SO_ATTACH_FILTER, _SO_ATTACH_REUSEPORT_CBPF = 26, 51

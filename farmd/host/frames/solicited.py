@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from ipaddress import IPv6Address
 
 from farmd.base.errors import reason
-from farmd.findings.catalogue.interfaces import MULTICAST_NOT_JOINED
+from farmd.base.findings.catalogue.interfaces import MULTICAST_NOT_JOINED
 from farmd.host.frames.neighbour import solicited_group
 from farmd.model.network.interfaces import InterfaceFacts
 from farmd.model.network.rules import Address

@@ -10,7 +10,7 @@ from functools import lru_cache
 from ipaddress import IPv4Interface, IPv6Address, IPv6Interface, ip_address, ip_interface
 
 from farmd.base.errors import reason
-from farmd.findings.catalogue.system import ADDRESSES_NOT_LISTED
+from farmd.base.findings.catalogue.system import ADDRESSES_NOT_LISTED
 from farmd.host.net.dumps import dump, fields
 from farmd.model.network.rules import Address
 

@@ -14,9 +14,9 @@ from ipaddress import ip_address
 from pathlib import Path
 
 from farmd.base.errors import reason
+from farmd.base.findings.catalogue.system import NAT_CONNECTIONS_NOT_LISTED
 from farmd.base.lack import may_be_gone
 from farmd.base.net import sysctl
-from farmd.findings.catalogue.system import NAT_CONNECTIONS_NOT_LISTED
 from farmd.host.net.dumps import REQUEST, attribute, change, dump, fields
 from farmd.model.network.rules import Address, ClientConnection
 

@@ -9,11 +9,11 @@ import struct
 import sys
 from collections.abc import Sequence
 
+from farmd.base.findings.catalogue.interfaces import NO_INTERFACE_WITH_ADDRESS
+from farmd.base.findings.catalogue.system import INTERFACE_MISNAMED
 from farmd.base.lack import may_be_gone
 from farmd.base.phrases import suggestion
 from farmd.config.farm.values import AttachMode, ClusterConfig
-from farmd.findings.catalogue.interfaces import NO_INTERFACE_WITH_ADDRESS
-from farmd.findings.catalogue.system import INTERFACE_MISNAMED
 from farmd.host.net.addresses import places
 from farmd.host.net.dumps import REQUEST, dump, fields
 from farmd.host.net.ethtool import driver_of, has_lro

@@ -15,7 +15,7 @@ from importlib.util import find_spec, module_from_spec
 from typing import Any, TypeVar, cast
 
 from farmd.base.errors import FarmError
-from farmd.findings.catalogue.system import INTERFACE_GONE, NETLINK_FAILED, NETLINK_FORBIDDEN
+from farmd.base.findings.catalogue.system import INTERFACE_GONE, NETLINK_FAILED, NETLINK_FORBIDDEN
 
 _T = TypeVar("_T")
 

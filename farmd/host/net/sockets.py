@@ -18,7 +18,7 @@ from ipaddress import IPv4Address, IPv6Address
 from itertools import islice
 
 from farmd.base.errors import FarmError, reason
-from farmd.findings.catalogue.system import NO_TCP_DIAG, SOCKETS_NOT_LISTED
+from farmd.base.findings.catalogue.system import NO_TCP_DIAG, SOCKETS_NOT_LISTED
 from farmd.host.net import dumps
 from farmd.model.network.rules import ALL_PORTS, Address
 

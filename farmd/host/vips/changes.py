@@ -16,7 +16,7 @@ from pathlib import Path
 from farmd.base.errors import reason
 from farmd.base.files.durable import replace_file
 from farmd.base.files.state_file import StateFile
-from farmd.findings.catalogue.system import FILE_UNREADABLE, FILE_UNWRITABLE, RUN_FILE_UNWRITABLE
+from farmd.base.findings.catalogue.system import FILE_UNREADABLE, FILE_UNWRITABLE, RUN_FILE_UNWRITABLE
 
 FILE = "net.json"
 

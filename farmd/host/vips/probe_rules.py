@@ -13,9 +13,9 @@ from __future__ import annotations
 import json
 from collections.abc import Collection
 
+from farmd.base.findings.catalogue.system import NFT_FAILED, NFT_TIMED_OUT
 from farmd.base.net import sysctl
 from farmd.base.programs import CommandEnd
-from farmd.findings.catalogue.system import NFT_FAILED, NFT_TIMED_OUT
 from farmd.host import command
 from farmd.host.frames.client_probe import DNS_PORT, PAYLOAD, SEQUENCE
 from farmd.model.network.rules import ports_text

@@ -38,9 +38,9 @@ from ipaddress import ip_address
 from typing import Any
 
 from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue.interfaces import IPV6_OFF_ON_LO, OWN_MAC_IS_VIRTUAL, VIP_CONFIGURED_ELSEWHERE
 from farmd.base.net import sysctl
 from farmd.config.farm.values import FarmConfig
-from farmd.findings.catalogue.interfaces import IPV6_OFF_ON_LO, OWN_MAC_IS_VIRTUAL, VIP_CONFIGURED_ELSEWHERE
 from farmd.host.frames.neighbour import link_local
 from farmd.host.net.addresses import BGP_HOME, BGP_SIGNAL, VIP_HOMES, beyond_host, places
 from farmd.host.net.link_ioctl import NO_ARP, mac_of, number_of

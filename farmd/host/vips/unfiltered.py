@@ -9,8 +9,8 @@ from __future__ import annotations
 import socket
 
 from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue.changes import VIP_UNFILTERED
 from farmd.config.farm.values import FarmConfig
-from farmd.findings.catalogue.changes import VIP_UNFILTERED
 from farmd.host.net.addresses import interface_of, with_networks
 from farmd.host.net.interfaces import kernel_links
 from farmd.host.net.netlink import refusals

@@ -15,8 +15,8 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
 from farmd.base.files import handles
+from farmd.files.copying import beneath
 from farmd.mirror.activitylog.extents import Extent, ExtentKind, NameInFolder, extent_of_name
-from farmd.trees import beneath
 
 _ELSEWHERE = (errno.EXDEV,)
 """The path leads onto another mount."""

@@ -29,9 +29,9 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from farmd.base.errors import FarmError, reason
-from farmd.findings.catalogue.agent import UNMOUNTED_IN_CHECKPOINT
-from farmd.findings.catalogue.replica import ACTIVITY_LOG_SILENT, ACTIVITY_LOG_UNWRITABLE
-from farmd.findings.catalogue.resync import CHECKPOINT_WITHOUT_PEER
+from farmd.base.findings.catalogue.agent import UNMOUNTED_IN_CHECKPOINT
+from farmd.base.findings.catalogue.replica import ACTIVITY_LOG_SILENT, ACTIVITY_LOG_UNWRITABLE
+from farmd.base.findings.catalogue.resync import CHECKPOINT_WITHOUT_PEER
 from farmd.mirror.activitylog.activitylog import ActivityLog, Batch, Bounds
 from farmd.mirror.activitylog.extents import (
     BLOCK_BYTES,

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from farmd.base.errors import reason
 from farmd.base.net.rpc_format import Message
 from farmd.base.net.segments import segment_bytes
-from farmd.channel.framing import HEADER_BYTES, Framing
+from farmd.cluster.node_tls.framing import HEADER_BYTES, Framing
 
 MAX_BYTES = 256 * 1024
 """The longest message."""

@@ -32,15 +32,15 @@ from ipaddress import ip_address
 from pathlib import Path
 
 from farmd.base.errors import PeerError, reason
+from farmd.base.findings.catalogue.agent import PEER_BARRED, PEER_NOT_REACHED
+from farmd.base.findings.catalogue.mirror_settings import MIRROR_PORT_HELD
 from farmd.base.net import port_owner
 from farmd.base.net.accepting import Acceptor
 from farmd.base.net.rpc_format import Message
 from farmd.base.net.segments import SMALL_SEGMENT_BYTES, use_small_segments
 from farmd.base.tasks import Tasks
-from farmd.channel.keys import Keys, check_name, node_name
+from farmd.cluster.node_tls.keys import Keys, check_name, node_name
 from farmd.config.mirror.reader import MODULE_KEYS, MirrorConfig, parse_host_port
-from farmd.findings.catalogue.agent import PEER_BARRED, PEER_NOT_REACHED
-from farmd.findings.catalogue.mirror_settings import MIRROR_PORT_HELD
 from farmd.mirror.connection.control import MAX_BYTES, MESSAGE_NAME, Control
 from farmd.mirror.protocol import events as on
 from farmd.mirror.protocol.messages import Hello, MirrorMessage, decode

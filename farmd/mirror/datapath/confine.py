@@ -15,8 +15,8 @@ from pathlib import Path
 
 import farmd
 from farmd.base import libc
-from farmd.findings.catalogue.replica import NO_PID_NAMESPACE, RECEIVER_DISK_FAILED, RECEIVER_NOT_CONFINED
-from farmd.trees.native import library
+from farmd.base.findings.catalogue.replica import NO_PID_NAMESPACE, RECEIVER_DISK_FAILED, RECEIVER_NOT_CONFINED
+from farmd.files.copying.native import library
 
 SYSTEM = ("/usr", "/lib", "/lib64", "/etc/ssl/openssl.cnf", "/proc/sys", "/proc/self/fd", "/proc/self/fdinfo")
 """What the confined process can still read, and not write. It needs the boot id from /proc/sys.

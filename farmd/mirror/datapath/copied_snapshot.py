@@ -14,11 +14,11 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
+from farmd.base.findings.catalogue.replica import SEE_LOG, SNAPSHOT_INCOMPLETE
 from farmd.base.phrases import counted
-from farmd.findings.catalogue.replica import SEE_LOG, SNAPSHOT_INCOMPLETE
-from farmd.trees.checksum import ChecksumRun, Options, PassMode
-from farmd.trees.undo.file import damaged
-from farmd.trees.walk import walk
+from farmd.files.copying.checksum import ChecksumRun, Options, PassMode
+from farmd.files.copying.undo.file import damaged
+from farmd.files.copying.walk import walk
 
 
 def check_copies(places: list[Path], fingerprint: Path) -> None:

@@ -17,22 +17,22 @@ from farmd.base.files import btrfs
 from farmd.base.files.durable import sync_folder
 from farmd.base.files.handles import scoped
 from farmd.base.files.links import open_folder
-from farmd.config.mirror import reader
-from farmd.config.mirror.reader import MirrorConfig
-from farmd.findings.catalogue.directories import (
+from farmd.base.findings.catalogue.directories import (
     DIRECTORY_UNREACHABLE,
     MIRROR_STILL_RUNS,
     MIRROR_WAS_REMOVED,
     MOUNT_POINT_EMPTY,
     NESTED_SUBVOLUME,
 )
+from farmd.config.mirror import reader
+from farmd.config.mirror.reader import MirrorConfig
+from farmd.files.copying import beneath
 from farmd.mirror.datapath import guard_mounts
 from farmd.mirror.datapath.filesystem import compose
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.kernel_mounts import GUARD_MOUNT, abort, layers, top, unmount_fuse
 from farmd.mirror.datapath.mount_places import fuse_point
 from farmd.mirror.datapath.replica_state import MUST_COMPARE_ALL, read_record
-from farmd.trees import beneath
 
 UNWATCHED = "unwatched"
 """A file of this name in the mirror's folder says that the server has run without an agent that watches the guard

@@ -22,8 +22,12 @@ from farmd.base.errors import reason
 from farmd.base.files import btrfs
 from farmd.base.files.durable import replace_file
 from farmd.base.files.handles import scoped
+from farmd.base.findings.catalogue.directories import (
+    DIRECTORY_REPLACED,
+    IDENTITIES_UNREADABLE,
+    REPLICA_DIRECTORY_REPLACED,
+)
 from farmd.config.mirror.reader import MirrorConfig
-from farmd.findings.catalogue.directories import DIRECTORY_REPLACED, IDENTITIES_UNREADABLE, REPLICA_DIRECTORY_REPLACED
 
 FILE = "directories"
 _EMPTY_PATH, _INO, _BTIME = 0x1000, 0x100, 0x800

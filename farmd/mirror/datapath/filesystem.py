@@ -18,15 +18,15 @@ from typing import Annotated, Any
 from farmd.base.errors import FarmError
 from farmd.base.files import selinux
 from farmd.base.files.handles import scoped, through
+from farmd.base.findings.catalogue.agent import STREAM_TLS_FAILED
+from farmd.base.findings.catalogue.directories import DIRECTORIES_NOT_JOINED, FUSE_NOT_MOUNTED
+from farmd.base.findings.catalogue.replica import DATA_PATH_CALL_FAILED
 from farmd.base.net.codec import SPARSE
-from farmd.findings.catalogue.agent import STREAM_TLS_FAILED
-from farmd.findings.catalogue.directories import DIRECTORIES_NOT_JOINED, FUSE_NOT_MOUNTED
-from farmd.findings.catalogue.replica import DATA_PATH_CALL_FAILED
+from farmd.files.copying.beneath import pack
+from farmd.files.copying.native import library, pattern_lines
 from farmd.mirror.datapath.kernel_mounts import BindMounts
 from farmd.mirror.protocol.acks import AckMode
 from farmd.model.runtime.transitions import BEGIN, Transitions
-from farmd.trees.beneath import pack
-from farmd.trees.native import library, pattern_lines
 
 
 class MountState(StrEnum):

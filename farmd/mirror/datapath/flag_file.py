@@ -19,7 +19,7 @@ from pathlib import Path
 from farmd.base.files.durable import write_all
 from farmd.base.files.slots import reserve
 from farmd.base.lack import is_lack
-from farmd.trees.beneath import SuppressGone, regular_file
+from farmd.files.copying.beneath import SuppressGone, regular_file
 
 _FILE_BYTES = 4096
 _CLEAR = b"no\n".ljust(_FILE_BYTES, b"\0")

@@ -34,9 +34,7 @@ from farmd.base.clock import boot_id
 from farmd.base.errors import FarmError
 from farmd.base.files.links import open_folder
 from farmd.base.files.mount_table import Mount, MountEntry, MountTable
-from farmd.base.phrases import some_of
-from farmd.config.mirror.reader import Directory, MirrorConfig
-from farmd.findings.catalogue.directories import (
+from farmd.base.findings.catalogue.directories import (
     BACKING_DIRECTORY_IN_USE,
     GUARD_MOUNT_GONE,
     GUARD_MOUNT_HIDDEN,
@@ -44,6 +42,8 @@ from farmd.findings.catalogue.directories import (
     GUARD_MOUNT_REFUSED,
     MIRROR_STAYS_MOUNTED,
 )
+from farmd.base.phrases import some_of
+from farmd.config.mirror.reader import Directory, MirrorConfig
 from farmd.mirror.datapath import directory_identity
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.in_use import users

@@ -24,8 +24,7 @@ from farmd.base.errors import KernelError, reason_and_file
 from farmd.base.files.handles import scoped, through
 from farmd.base.files.links import open_folder
 from farmd.base.files.mount_table import MountTable
-from farmd.config.mirror.reader import IMAGE_FILE
-from farmd.findings.catalogue.directories import (
+from farmd.base.findings.catalogue.directories import (
     IMAGE_CANNOT_GROW,
     IMAGE_MAY_NOT_GROW,
     IMAGE_MISSING,
@@ -36,9 +35,10 @@ from farmd.findings.catalogue.directories import (
     LOOP_DEVICES_TAKEN,
     NO_LOOP_DEVICES,
 )
+from farmd.config.mirror.reader import IMAGE_FILE
+from farmd.files.copying.beneath import regular_file
 from farmd.mirror.datapath.kernel_mounts import restrictions_at, top, unmount
 from farmd.mirror.datapath.mount_places import fuse_point
-from farmd.trees.beneath import regular_file
 
 BLOCK_BYTES = 4096
 OPTIONS = "errors=remount-ro"

@@ -22,7 +22,7 @@ from pathlib import Path
 
 from farmd.base import libc
 from farmd.base.files.mount_table import DirectoryLocation, MountEntry, MountTable, lines_of, unescaped
-from farmd.findings.catalogue.agent import SEARCH_TIMED_OUT
+from farmd.base.findings.catalogue.agent import SEARCH_TIMED_OUT
 
 _MOST_NAMED = 10
 _MANY_DESCRIPTORS = 100_000

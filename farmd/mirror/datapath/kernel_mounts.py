@@ -28,7 +28,7 @@ from farmd.base import libc
 from farmd.base.files.handles import scoped, through, through_for_others
 from farmd.base.files.links import open_folder
 from farmd.base.files.mount_table import Mount, MountTable
-from farmd.findings.catalogue.directories import DIRECTORY_NOT_MOUNTED
+from farmd.base.findings.catalogue.directories import DIRECTORY_NOT_MOUNTED
 
 FUSE_TYPE = "fuse.farmd-mirror"
 """The file system type (`Mount.kind`) of a mirror's FUSE mount."""

@@ -24,10 +24,7 @@ from farmd.base.files.durable import replace_file, sync_folder
 from farmd.base.files.handles import scoped, through_for_others
 from farmd.base.files.links import shut_out_others
 from farmd.base.files.walk import names_below
-from farmd.base.packages import install_advice
-from farmd.base.phrases import in_bytes
-from farmd.config.mirror.reader import IMAGE_FILE
-from farmd.findings.catalogue.directories import (
+from farmd.base.findings.catalogue.directories import (
     FILES_BESIDE_IMAGE,
     IMAGE_HAS_ITS_NAME,
     IMAGE_NOT_FILLED,
@@ -36,9 +33,12 @@ from farmd.findings.catalogue.directories import (
     NO_ROOM_TO_COPY,
     REMOVAL_INTERRUPTED,
 )
+from farmd.base.packages import install_advice
+from farmd.base.phrases import in_bytes
+from farmd.config.mirror.reader import IMAGE_FILE
+from farmd.files.copying.beneath import remove_tree
 from farmd.mirror.datapath.image import BLOCK_BYTES, OPTIONS, loop_on, open_image
 from farmd.mirror.datapath.kernel_mounts import without_links
-from farmd.trees.beneath import remove_tree
 
 PACKING, UNPACKING = "packing", "unpacking"
 """The names of the two marker files."""

@@ -19,8 +19,8 @@ from pathlib import Path
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.durable import sync_folder
 from farmd.base.files.handles import scoped
+from farmd.base.findings.catalogue.directories import MOUNT_IN_FOLDER
 from farmd.config.mirror.reader import FILE, STARTED_WITH, MirrorConfig, load
-from farmd.findings.catalogue.directories import MOUNT_IN_FOLDER
 from farmd.mirror.datapath.directories import clear, lock
 from farmd.mirror.datapath.guard_mounts import backing, open_replicas, refuse_if_guard_mount_moved, unguard
 from farmd.mirror.datapath.image import Image

@@ -8,11 +8,11 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
+from farmd.base.findings.catalogue.directories import REMOVAL_LEAVES_MIXTURE
 from farmd.config.mirror.reader import FILE, Directory, MirrorConfig
-from farmd.findings.catalogue.directories import REMOVAL_LEAVES_MIXTURE
+from farmd.files.copying.beneath import SuppressGone, regular_file
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, RecordDamaged, decode_slots
-from farmd.trees.beneath import SuppressGone, regular_file
 
 BEFORE = "receiver/before"
 """The file with the replica's record from before a resync. While it holds a record, the replica is still unchanged.

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The files of a replica's snapshot: an undo log and its attic beside each directory (`farmd.trees.undo`).
+"""The files of a replica's snapshot: an undo log and its attic beside each directory (`farmd.files.copying.undo`).
 
 Those of `/srv/data` lie in `/srv/.data.farmd-snapshot/farmd-files`. Another user may own `/srv`, and replace any name
 in it, so farmd works only in a `private_folder`. The snapshot counts while the mirror's folder has its record.
@@ -18,14 +18,14 @@ from farmd.base.files.handles import OpenFd, scoped
 from farmd.base.files.links import private_folder
 from farmd.base.files.slots import reserve
 from farmd.config.mirror.reader import Directory, MirrorConfig
+from farmd.files.copying.beneath import open_regular, regular_file, remove_private, sync_file_system
+from farmd.files.copying.undo.file import LOG_NAME, UndoFile
+from farmd.files.copying.undo.log import begin
+from farmd.files.copying.undo.rollback import Rollback
 from farmd.mirror.datapath.copied_snapshot import check_copies, restore_copy
 from farmd.mirror.datapath.guard_mounts import backing
 from farmd.mirror.datapath.replica_state import SNAPSHOT, SNAPSHOT_SUM, beside
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, encode_slot
-from farmd.trees.beneath import open_regular, regular_file, remove_private, sync_file_system
-from farmd.trees.undo.file import LOG_NAME, UndoFile
-from farmd.trees.undo.log import begin
-from farmd.trees.undo.rollback import Rollback
 
 FILES = "farmd-files"
 

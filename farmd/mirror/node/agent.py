@@ -31,12 +31,12 @@ from farmd.base import installed_code
 from farmd.base.clock import boot_ns, utc_text
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.durable import sync_folder
+from farmd.base.findings.catalogue.agent import AGENT_STOPPED, ARBITER_FAILED, COMMAND_TIMED_OUT, RESYNC_FAILED
+from farmd.base.findings.catalogue.resync import SourceUnreadable
+from farmd.base.findings.finding import Finding, FindingKind
 from farmd.base.lack import has_threads
 from farmd.base.tasks import Tasks
 from farmd.config.mirror.reader import MirrorConfig
-from farmd.findings.catalogue.agent import AGENT_STOPPED, ARBITER_FAILED, COMMAND_TIMED_OUT, RESYNC_FAILED
-from farmd.findings.catalogue.resync import SourceUnreadable
-from farmd.findings.finding import Finding, FindingKind
 from farmd.mirror.connection.peer import MirrorPeer
 from farmd.mirror.datapath import guard_mounts, package_update
 from farmd.mirror.node.arbitration import arbiters

@@ -12,10 +12,7 @@ from typing import Any
 
 from farmd.base.clock import utc_of_s
 from farmd.base.errors import FarmError, Refused
-from farmd.base.net.rpc_format import Message
-from farmd.base.tasks import Tasks
-from farmd.base.waiting import in_loose_thread
-from farmd.findings.catalogue.agent import (
+from farmd.base.findings.catalogue.agent import (
     DIRECTORY_IN_USE,
     PREPARATION_TIMED_OUT,
     REPLICA_UNREADABLE,
@@ -23,10 +20,14 @@ from farmd.findings.catalogue.agent import (
     UNKNOWN_CALL,
     WAITS_FOR_DISK,
 )
-from farmd.findings.catalogue.api import NOT_A_LOSS, NOT_A_RATE
-from farmd.findings.catalogue.module_commands import NO_SUCH_MIRROR_COMMAND
-from farmd.findings.catalogue.roles import REPLICA_STALE
-from farmd.findings.finding import reworded
+from farmd.base.findings.catalogue.api import NOT_A_LOSS, NOT_A_RATE
+from farmd.base.findings.catalogue.module_commands import NO_SUCH_MIRROR_COMMAND
+from farmd.base.findings.catalogue.roles import REPLICA_STALE
+from farmd.base.findings.finding import reworded
+from farmd.base.net.rpc_format import Message
+from farmd.base.tasks import Tasks
+from farmd.base.waiting import in_loose_thread
+from farmd.files.copying.checksum import PassMode
 from farmd.mirror.connection.agent_calls import (
     CheckVerb,
     GetAgentStatus,
@@ -61,7 +62,6 @@ from farmd.mirror.protocol.requests import (
 from farmd.mirror.protocol.state import MirrorPhase
 from farmd.model.mirror.agent_status import PromotionAdvice
 from farmd.model.mirror.generation import BLANK, Generation
-from farmd.trees.checksum import PassMode
 
 REQUEST_S = 40.0
 """Seconds for which a caller waits until the core has carried out a request."""

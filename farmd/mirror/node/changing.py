@@ -8,7 +8,7 @@ import contextlib
 from collections.abc import AsyncIterator
 from dataclasses import replace
 
-from farmd.findings.catalogue.mirror_changes import CHANGE_NEEDS_ARBITER, MIRROR_NOT_PRIMARY
+from farmd.base.findings.catalogue.mirror_changes import CHANGE_NEEDS_ARBITER, MIRROR_NOT_PRIMARY
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.state import MirrorPhase

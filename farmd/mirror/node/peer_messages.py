@@ -11,9 +11,9 @@ from typing import Annotated
 from farmd.base.net.codec import FLAT, SPARSE, WireName
 from farmd.base.net.declared import Declared
 from farmd.base.net.rpc_format import Message
+from farmd.files.copying.checksum import PassMode, Reads
 from farmd.mirror.connection.control import MESSAGE_NAME
 from farmd.mirror.node.local.worker_calls import PassCounted, PassEnded, PassFound
-from farmd.trees.checksum import PassMode, Reads
 
 ANNOUNCE = "announce"
 

@@ -13,7 +13,7 @@ from typing import Any, cast
 
 from farmd.base import installed_code
 from farmd.base.clock import utc_of_s
-from farmd.findings.catalogue.agent import (
+from farmd.base.findings.catalogue.agent import (
     DATA_PATH_HANGS,
     DISK_FAILED,
     DISK_FAILED_IN_RESYNC,
@@ -39,7 +39,8 @@ from farmd.findings.catalogue.agent import (
     STEPPED_DOWN_NEWER,
     STEPPED_DOWN_PEER_BLANK,
 )
-from farmd.findings.finding import Finding
+from farmd.base.findings.finding import Finding
+from farmd.files.copying.checksum import PHASES, PassProgress
 from farmd.mirror.datapath.guard_mounts import replica_path
 from farmd.mirror.datapath.kernel_mounts import top
 from farmd.mirror.node.agent import Agent
@@ -49,7 +50,6 @@ from farmd.mirror.protocol.state import MirrorPhase, PeerSync
 from farmd.mirror.protocol.status import MirrorStatus, Why
 from farmd.model.mirror.agent_status import AgentPeer, AgentStatus, PromotionAdvice
 from farmd.model.mirror.generation import BLANK, Cause, History
-from farmd.trees.checksum import PHASES, PassProgress
 
 _COUNTERS_S = 0.5
 _SNAPSHOT_CHECK_S = 0.2

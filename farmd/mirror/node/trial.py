@@ -2,8 +2,8 @@
 """`python -m farmd.mirror.node.trial FOLDER` starts the application on a clone of a secondary's replica.
 
 An application that has never started on the secondary may fail to start at a failover. So farmd starts it there now and
-then: beside the mirror, cut off from the network (`farmd.sandbox`), and on a clone that is thrown away. That is a
-*trial*. It ends as soon as the replica is no secondary in sync, or its disk runs short of room.
+then: beside the mirror, cut off from the network (`farmd.mirror.sandbox`), and on a clone that is thrown away. That is
+a *trial*. It ends as soon as the replica is no secondary in sync, or its disk runs short of room.
 
 The clone is made in *rounds*: each round copies what has changed since the previous one (`clone`). For the last round
 the agent pauses the primary's stream of changes. FOLDER is the mirror's folder:
@@ -16,7 +16,7 @@ the agent pauses the primary's stream of changes. FOLDER is the mirror's folder:
 
 If a backup is due, the module's backup command gets the clone first. It leaves `backup-result` and `backup.log`.
 A primary makes such a clone only for a backup. It pauses its own programs' changes, and goes on while it is primary.
-Containers and guests are started by a program of their own in place of the sandbox (`farmd.sandbox.on_node`).
+Containers and guests are started by a program of their own in place of the sandbox (`farmd.mirror.sandbox.on_node`).
 """
 
 from __future__ import annotations
@@ -37,15 +37,7 @@ from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.durable import replace_file
 from farmd.base.files.handles import scoped, through
 from farmd.base.files.links import private_folder
-from farmd.base.net.codec import from_json, to_json
-from farmd.base.net.declared import Reply
-from farmd.base.net.rpc import Line
-from farmd.base.net.rpc_format import Message, answer_line, answer_or_error, request_line
-from farmd.base.phrases import last_line_of
-from farmd.base.privacy import private
-from farmd.base.waiting import is_set_within
-from farmd.config.mirror.reader import IMAGE_FILE, SOCKET, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED, MirrorConfig, load
-from farmd.findings.catalogue.agent import (
+from farmd.base.findings.catalogue.agent import (
     AGENT_DOES_NOT_RUN,
     CLONE_CHANGED,
     CLONE_TOO_BUSY,
@@ -54,17 +46,25 @@ from farmd.findings.catalogue.agent import (
     STANDBY_TEST_INTERRUPTED,
     UNKNOWN_CALL,
 )
-from farmd.findings.catalogue.backups import PRIMARY_CANNOT_PAUSE
-from farmd.findings.catalogue.trials import TRIAL_GAVE_WAY
+from farmd.base.findings.catalogue.backups import PRIMARY_CANNOT_PAUSE
+from farmd.base.findings.catalogue.trials import TRIAL_GAVE_WAY
+from farmd.base.net.codec import from_json, to_json
+from farmd.base.net.declared import Reply
+from farmd.base.net.rpc import Line
+from farmd.base.net.rpc_format import Message, answer_line, answer_or_error, request_line
+from farmd.base.phrases import last_line_of
+from farmd.base.privacy import private
+from farmd.base.waiting import is_set_within
+from farmd.config.mirror.reader import IMAGE_FILE, SOCKET, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED, MirrorConfig, load
+from farmd.files.copying.beneath import remove_private
+from farmd.files.copying.native import MOST_PIECES
 from farmd.mirror.connection.agent_calls import GetAgentStatus, MirrorAgentCall, PausePrimary, PauseReplica, TakeWrites
 from farmd.mirror.datapath.guard_mounts import backing
 from farmd.mirror.datapath.image import loop_on
 from farmd.mirror.datapath.replica_state import beside
 from farmd.mirror.node.local.clone import DirectoryClone, ImageClone, check_room, room_bytes
-from farmd.sandbox import backup, on_node
-from farmd.sandbox.job import BACKUP_RESULT, STOP_PIPE, CheckedPath, SandboxJob, TrialOutcome
-from farmd.trees.beneath import remove_private
-from farmd.trees.native import MOST_PIECES
+from farmd.mirror.sandbox import backup, on_node
+from farmd.mirror.sandbox.job import BACKUP_RESULT, STOP_PIPE, CheckedPath, SandboxJob, TrialOutcome
 
 _CLONE, _INSIDE = "trial", "farmd-clone"
 _WATCH_S = 0.25
@@ -79,7 +79,7 @@ _HOPELESS_S = 2 * _PAUSE_S
 _START_SANDBOX = (
     *("setpriv", "--pdeathsig", "KILL"),
     *("unshare", "--ipc", "--uts", "--pid", "--fork", "--kill-child"),
-    *(sys.executable, "-P", "-m", "farmd.sandbox"),
+    *(sys.executable, "-P", "-m", "farmd.mirror.sandbox"),
 )
 """The command that starts the sandbox in namespaces of its own. The sandbox is killed if this process dies."""
 

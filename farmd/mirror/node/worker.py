@@ -28,12 +28,12 @@ from typing import Any
 
 from farmd.base import libc
 from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue.replica import DATA_PATH_FAILED, SEE_LOG
 from farmd.base.net.rpc_format import Message, answer_line, event_line
-from farmd.findings.catalogue.replica import DATA_PATH_FAILED, SEE_LOG
+from farmd.files.copying.native import library
 from farmd.mirror.node.local.mounting import Mounting
 from farmd.mirror.node.local.receiving import Receiving
 from farmd.mirror.node.local.worker_calls import MountingCall, ReceivingCall, WorkerEvent
-from farmd.trees.native import library
 
 _NAME = "the mirror's child process"
 _PR_SET_IO_FLUSHER = 57

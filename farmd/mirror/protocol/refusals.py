@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Builds the refusal that fits a mirror's state, with its next step. `farmd.findings.catalogue.roles` has the kinds.
+"""Builds the refusal that fits a mirror's state, with its next step. `catalogue.roles` has the kinds.
 
 The value `accept` appends `: --accept WORD` to the next step. The administrator must use that option on the node
 that refuses. So such a step must end with a command for this node, not for the peer.
@@ -8,7 +8,7 @@ that refuses. So such a step must end with a command for this node, not for the 
 from __future__ import annotations
 
 from farmd.base.errors import FarmError
-from farmd.findings.catalogue.roles import (
+from farmd.base.findings.catalogue.roles import (
     ARBITER_IS_BEHIND,
     ARBITER_IS_NEW,
     ARBITER_REMEMBERS,

@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from typing import TypeVar
 
-from farmd.channel.keys import Keys
-from farmd.channel.tls import pumped
-from farmd.trees.checksum import ChecksumRun, Difference, Options, PassMode, PassProgress
+from farmd.cluster.node_tls.keys import Keys
+from farmd.cluster.node_tls.tls import pumped
+from farmd.files.copying.checksum import ChecksumRun, Difference, Options, PassMode, PassProgress
 
 MAX_FINDINGS = 20_000
 MAX_FINDING_BYTES = 2 << 20

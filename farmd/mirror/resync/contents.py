@@ -12,12 +12,12 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from farmd.base.files import handles
+from farmd.files.copying import attributes, beneath
+from farmd.files.copying.native import DIGEST_BYTES, digest_blocks
 from farmd.mirror.activitylog import ranges as ranges_of
 from farmd.mirror.activitylog.extents import BLOCK_BYTES
 from farmd.mirror.activitylog.ranges import Range
 from farmd.mirror.resync.frames import CHUNK_BYTES, INLINE_BYTES, FieldsOf, FrameSocket, Op
-from farmd.trees import attributes, beneath
-from farmd.trees.native import DIGEST_BYTES, digest_blocks
 
 _ASK_BYTES = 64 << 20
 """One request asks for the digests of at most this many bytes of a file."""

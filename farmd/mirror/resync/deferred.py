@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from farmd.base.files.handles import path_of
-from farmd.trees.undo.keeper import Keeper
+from farmd.files.copying.undo.keeper import Keeper
 
 _MOST_BYTES = 16 << 20
 _CHANGE_BYTES = 500

@@ -19,8 +19,8 @@ from enum import IntEnum
 from typing import Any
 
 from farmd.base.errors import FarmError
-from farmd.findings.catalogue.agent import PEER_FAILED
-from farmd.findings.catalogue.resync import (
+from farmd.base.findings.catalogue.agent import PEER_FAILED
+from farmd.base.findings.catalogue.resync import (
     FOLDER_TOO_LARGE,
     FRAME_IS_NO_ANSWER,
     FRAME_TOO_LARGE,

@@ -16,8 +16,8 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from farmd.base.errors import TimedOut
+from farmd.files.copying.checksum import Difference, DifferenceKind
 from farmd.mirror.resync.recheck import paths_to_recheck
-from farmd.trees.checksum import Difference, DifferenceKind
 
 FREEZE_S = 0.8
 """Applications wait this long at most."""

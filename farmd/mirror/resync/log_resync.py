@@ -16,7 +16,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from farmd.base.errors import FarmError, reason
-from farmd.findings.catalogue.resync import (
+from farmd.base.findings.catalogue.resync import (
     FOLDERS_TOO_DEEP,
     FRAME_IS_NO_LOG,
     LOG_RESYNC_CANNOT_READ,
@@ -24,6 +24,8 @@ from farmd.findings.catalogue.resync import (
     SOURCE_FILE_UNREADABLE,
     TARGET_LOG_SAYS_EVERYTHING,
 )
+from farmd.files.copying.beneath import DISK_ERRORS
+from farmd.files.copying.native import excludes
 from farmd.mirror.activitylog.extents import BLOCK_BYTES, BLOCKS_PER_EXTENT, EXTENT_BYTES, Bitmap, ExtentKind, Mark
 from farmd.mirror.activitylog.inode_paths import InodePaths, Unfindable, extents_of_names, names_of
 from farmd.mirror.activitylog.log_manager import LogManager
@@ -32,8 +34,6 @@ from farmd.mirror.resync.frames import FieldsOf, FrameSocket, Meta, Op, path_fro
 from farmd.mirror.resync.pace import RateLimiter
 from farmd.mirror.resync.round import RoundSender, RoundWork
 from farmd.mirror.resync.steps import AFTER_FAILURE, ResyncStep, resync_steps
-from farmd.trees.beneath import DISK_ERRORS
-from farmd.trees.native import excludes
 
 _QUICK_S = 0.25
 """If a round takes less than this many seconds and skips no file, the last round follows."""

@@ -20,13 +20,9 @@ from os.path import basename
 from farmd.base.errors import PeerError
 from farmd.base.files import handles
 from farmd.base.files.durable import write_all
-from farmd.findings.catalogue.resync import CHANGE_NOT_APPLIED
-from farmd.mirror.activitylog.extents import BLOCK_BYTES
-from farmd.mirror.activitylog.inode_paths import join
-from farmd.mirror.resync.deferred import DeferredChangeFailed, DeferredChanges
-from farmd.mirror.resync.frames import MAX_DATA, FrameSocket, Meta, Op, path_from
-from farmd.trees import attributes, beneath
-from farmd.trees.native import (
+from farmd.base.findings.catalogue.resync import CHANGE_NOT_APPLIED
+from farmd.files.copying import attributes, beneath
+from farmd.files.copying.native import (
     DIGEST_BYTES,
     digest_blocks,
     excludes,
@@ -35,8 +31,12 @@ from farmd.trees.native import (
     punch,
     write_keeping_holes,
 )
-from farmd.trees.undo.keeper import Keeper
-from farmd.trees.undo.log import UndoLog
+from farmd.files.copying.undo.keeper import Keeper
+from farmd.files.copying.undo.log import UndoLog
+from farmd.mirror.activitylog.extents import BLOCK_BYTES
+from farmd.mirror.activitylog.inode_paths import join
+from farmd.mirror.resync.deferred import DeferredChangeFailed, DeferredChanges
+from farmd.mirror.resync.frames import MAX_DATA, FrameSocket, Meta, Op, path_from
 
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY
 _MOST_MISSING = 100

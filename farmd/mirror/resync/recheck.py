@@ -7,7 +7,7 @@ import os
 import stat
 from collections.abc import Iterable
 
-from farmd.trees.checksum import Difference, DifferenceKind
+from farmd.files.copying.checksum import Difference, DifferenceKind
 
 _MAY_DIFFER_BELOW = frozenset(
     {DifferenceKind.MISSING, DifferenceKind.TYPE, DifferenceKind.CHANGING, DifferenceKind.UNREADABLE}

@@ -23,7 +23,10 @@ from itertools import groupby
 from operator import itemgetter
 
 from farmd.base.files import handles
-from farmd.findings.catalogue.resync import INODE_NOT_FOUND, PEER_LACKS_FILE, PEER_LACKS_FILES
+from farmd.base.findings.catalogue.resync import INODE_NOT_FOUND, PEER_LACKS_FILE, PEER_LACKS_FILES
+from farmd.files.copying import attributes, beneath
+from farmd.files.copying.beneath import sync_file_system
+from farmd.files.copying.native import excludes
 from farmd.mirror.activitylog import ranges as ranges_of
 from farmd.mirror.activitylog.activitylog import Batch
 from farmd.mirror.activitylog.extents import Extent, ExtentKind
@@ -31,9 +34,6 @@ from farmd.mirror.activitylog.inode_paths import FoundInode, InodePaths, Unfinda
 from farmd.mirror.activitylog.ranges import Range
 from farmd.mirror.resync.contents import FileSender
 from farmd.mirror.resync.frames import FieldsOf, FrameSocket, Op, path_from
-from farmd.trees import attributes, beneath
-from farmd.trees.beneath import sync_file_system
-from farmd.trees.native import excludes
 
 SMALL_BYTES = 1 << 20
 """The log's entry (*extent*) for a directory also covers its files up to this size, if they have only one name.

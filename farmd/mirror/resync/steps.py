@@ -19,7 +19,7 @@ from collections.abc import Iterator
 from enum import StrEnum
 from typing import Protocol
 
-from farmd.findings.catalogue.resync import LOG_SAYS_EVERYTHING, PATHS_STILL_MISSING
+from farmd.base.findings.catalogue.resync import LOG_SAYS_EVERYTHING, PATHS_STILL_MISSING
 from farmd.model.runtime.transitions import ANY, BEGIN, Transitions
 
 _ROUNDS = 12

@@ -3,8 +3,8 @@
 
 from __future__ import annotations
 
-from farmd.apps import layout
 from farmd.config.module.values import ModuleConfig
+from farmd.modules.apps import layout
 from farmd.modules.kinds.workload import Workload
 
 

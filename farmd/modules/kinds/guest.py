@@ -9,20 +9,20 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue import libvirt_guests as findings
+from farmd.base.findings.finding import Finding
 from farmd.base.net.codec import from_json, to_json
 from farmd.config import libvirt_guests
 from farmd.config.module.libvirt import without_libvirt
 from farmd.config.module.values import ModuleConfig
-from farmd.findings.catalogue import libvirt_guests as findings
-from farmd.findings.finding import Finding
 from farmd.host import writes
-from farmd.libvirt import needs
-from farmd.libvirt.domain_xml import DomainXml
-from farmd.libvirt.node_files import load_state
-from farmd.libvirt.places import Escapes, GuestScope
-from farmd.libvirt.virsh import Domain
 from farmd.model.new_standby import SpareLack
 from farmd.modules.kinds.workload import OtherNode, Workload, lack
+from farmd.modules.libvirt import needs
+from farmd.modules.libvirt.domain_xml import DomainXml
+from farmd.modules.libvirt.node_files import load_state
+from farmd.modules.libvirt.places import Escapes, GuestScope
+from farmd.modules.libvirt.virsh import Domain
 
 _PATH = "/v1/guest-needs"
 
@@ -33,7 +33,7 @@ class GuestWorkload(Workload):
     first_answer_s = 900.0  # It may check its disks. Its unit ends at a crash.
     moves_with_memory = True
     is_fenced_by_group = True
-    drill_program = "farmd.libvirt.drill"
+    drill_program = "farmd.modules.libvirt.drill"
 
     def __init__(self, config: ModuleConfig, domain: str) -> None:
         super().__init__(config)
@@ -102,7 +102,9 @@ class GuestWorkload(Workload):
     async def _escape_findings(self) -> list[Finding]:
         """Return findings for what the guest really writes outside its mirror. Only root sees that."""
         try:
-            escapes = from_json(Escapes, await writes.ask("farmd.libvirt", "locate", json.dumps(to_json(self._scope))))
+            escapes = from_json(
+                Escapes, await writes.ask("farmd.modules.libvirt", "locate", json.dumps(to_json(self._scope)))
+            )
         except (OSError, FarmError):
             return []
         problems = [findings.GUEST_UNPROTECTED(module=self._name, **obstacle) for obstacle in escapes.obstacles]

@@ -5,13 +5,13 @@ from __future__ import annotations
 
 import json
 
-from farmd.findings.catalogue.footprint import (
+from farmd.base.findings.catalogue.footprint import (
     CONTAINER_DATA_NOT_MIRRORED,
     CONTAINER_WRITES_NOT_MIRRORED,
     CONTAINERS_NOT_EXAMINED,
 )
-from farmd.findings.catalogue.stacks import OWN_IMAGE_MISSING
-from farmd.findings.finding import Finding
+from farmd.base.findings.catalogue.stacks import OWN_IMAGE_MISSING
+from farmd.base.findings.finding import Finding
 from farmd.host import containers
 from farmd.model.containers import ContainerNeeds
 from farmd.model.new_standby import SpareLack

@@ -8,20 +8,20 @@ from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 
+from farmd.base.findings.catalogue.footprint import STACK_DATA_NOT_MIRRORED, STACK_WRITES_NOT_MIRRORED
+from farmd.base.findings.catalogue.stacks import IMAGE_MISSING
+from farmd.base.findings.finding import Finding
 from farmd.base.terminal import printable
-from farmd.compose import node_files, reading
-from farmd.compose.engine import ContainerEngine
-from farmd.compose.images import lacking_images
-from farmd.compose.unkept import UnkeptWatch
 from farmd.config import stacks
 from farmd.config.module.values import ModuleConfig
 from farmd.config.stacks import ComposeSettings
-from farmd.findings.catalogue.footprint import STACK_DATA_NOT_MIRRORED, STACK_WRITES_NOT_MIRRORED
-from farmd.findings.catalogue.stacks import IMAGE_MISSING
-from farmd.findings.finding import Finding
 from farmd.host import cgroups
 from farmd.model.containers import ContainerNeeds
 from farmd.model.new_standby import SpareLack
+from farmd.modules.compose import node_files, reading
+from farmd.modules.compose.engine import ContainerEngine
+from farmd.modules.compose.images import lacking_images
+from farmd.modules.compose.unkept import UnkeptWatch
 from farmd.modules.kinds.containers import container_lacks, missing_images
 from farmd.modules.kinds.workload import OtherNode, Workload
 
@@ -30,7 +30,7 @@ class StackWorkload(Workload):
     """The containers of a stack."""
 
     first_answer_s = 900.0  # Many images fill their volume before they listen. Its unit ends at a crash.
-    drill_program = "farmd.compose.drill"
+    drill_program = "farmd.modules.compose.drill"
     unit_prefix = stacks.UNIT_PREFIX
 
     def __init__(self, config: ModuleConfig, settings: ComposeSettings) -> None:

@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from farmd.base.findings.finding import Finding
 from farmd.base.terminal import printable
 from farmd.config.module.values import ModuleConfig
-from farmd.findings.finding import Finding
 from farmd.model.new_standby import SpareLack
 
 

@@ -14,13 +14,13 @@ from dataclasses import dataclass, replace
 from farmd.base.errors import FarmError
 from farmd.base.phrases import last_line
 from farmd.base.privacy import private
-from farmd.checks.probe import CheckFailed, CheckNotRun, ModuleProbe
-from farmd.checks.runner.calls import RunProgram
-from farmd.checks.runner.client import run_outside
 from farmd.config.module.ocf import META_DATA_S, AgentMetaData, agent_environment, agent_path, parse_meta_data
 from farmd.config.module.values import ModuleCheck, ModuleConfig, OcfAgent
 from farmd.host import shell
 from farmd.host.cgroups import ControlGroup
+from farmd.modules.checks.probe import CheckFailed, CheckNotRun, ModuleProbe
+from farmd.modules.checks.runner.calls import RunProgram
+from farmd.modules.checks.runner.client import run_outside
 from farmd.modules.ocf import clouds, launch
 
 GRACE_S = 10.0

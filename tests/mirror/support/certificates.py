@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from farmd.channel.keys import Keys, make
+from farmd.cluster.node_tls.keys import Keys, make
 
 Credentials = tuple[dict[str, str], dict[str, str]]
 """What orders to the data path say of TLS: the primary's, and the secondary's."""

@@ -17,17 +17,17 @@ from pathlib import Path
 from typing import Any
 
 from farmd.base.files.handles import scoped
+from farmd.files.copying.beneath import handle_of
+from farmd.files.copying.native import excludes
+from farmd.files.copying.undo.file import LOG_NAME, UndoFile
+from farmd.files.copying.undo.log import begin
+from farmd.files.copying.undo.rollback import Rollback
 from farmd.mirror.activitylog import journal_file
 from farmd.mirror.activitylog.extents import Bitmap
 from farmd.mirror.activitylog.journal import JournalDamaged
 from farmd.mirror.activitylog.log_manager import CHECKPOINT_S
 from farmd.mirror.node.local.journal import as_memory_file
 from farmd.mirror.resync.log_resync import differences_by_path
-from farmd.trees.beneath import handle_of
-from farmd.trees.native import excludes
-from farmd.trees.undo.file import LOG_NAME, UndoFile
-from farmd.trees.undo.log import begin
-from farmd.trees.undo.rollback import Rollback
 from tests.mirror.support.pair import DEADLINE_S, MIRROR, EngineProcess, Pair, connected
 from tests.mirror.support.trees import differences
 

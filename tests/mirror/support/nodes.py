@@ -31,10 +31,10 @@ import pytest
 
 from farmd.base.errors import DaemonUnreachable, TimedOut
 from farmd.base.files.handles import scoped
-from farmd.cli.mirror.render import mirror_summary
 from farmd.client import Client
 from farmd.cluster.protocol.values.binary import voter_set_text
 from farmd.config.mirror.reader import FILE, WANTED, load
+from farmd.interfaces.cli.mirror.render import mirror_summary
 from farmd.mirror.datapath import guard_mounts
 from farmd.mirror.datapath.directories import guard_all
 from farmd.mirror.datapath.guard_mounts import is_guarded
@@ -198,7 +198,7 @@ class MirrorNode:
 
         `within` runs the command, in a mount namespace of its own for one.
         """
-        words = ["farmd.cli", *command_for(verb), "m", "--json", *arguments]
+        words = ["farmd.interfaces.cli", *command_for(verb), "m", "--json", *arguments]
         where = {"FARMCTL_SOCKET": str(self.run / "api.sock")} | _UNMUTATED
         done = forkserver.run(*words, netns=self.netns, within=within, env=where, timeout_s=120)
         if done.returncode != code:

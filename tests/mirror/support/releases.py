@@ -15,7 +15,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from farmd.client import Client
-from farmd.operations.progress import wait_until
+from farmd.control.operations.progress import wait_until
 from tests.mirror.support.nodes import command_for
 
 TODAY = Path(__file__).parents[3]
@@ -70,7 +70,8 @@ class Node:
                     farmd.terminate()
 
     def _farmctl(self, *words) -> subprocess.CompletedProcess:
-        command = python(self.tree, "farmd.cli", "--json", *words)
+        module = "farmd.cli" if (self.tree / "farmd/cli/__main__.py").exists() else "farmd.interfaces.cli"
+        command = python(self.tree, module, "--json", *words)
         return subprocess.run(**command, capture_output=True, text=True, check=False)
 
     def run(self, verb: str, *words) -> subprocess.CompletedProcess:

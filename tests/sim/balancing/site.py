@@ -11,11 +11,11 @@ from collections import defaultdict
 from dataclasses import dataclass, field
 from math import inf
 
-from farmd.balancing.core import CALM_S, FULL, GroupBalancer
-from farmd.balancing.crowding import WAITS, Crowding
-from farmd.balancing.leaving import LeaveReason, leave_reason, may_reset
-from farmd.balancing.reports import pack_reports, unpack_reports
-from farmd.balancing.tallies import Symptom, Votes, symptoms_of
+from farmd.cluster.balancing.core import CALM_S, FULL, GroupBalancer
+from farmd.cluster.balancing.crowding import WAITS, Crowding
+from farmd.cluster.balancing.leaving import LeaveReason, leave_reason, may_reset
+from farmd.cluster.balancing.reports import pack_reports, unpack_reports
+from farmd.cluster.balancing.tallies import Symptom, Votes, symptoms_of
 from farmd.lab.visits import RequestKind
 from farmd.model.cluster.buckets import BUCKETS, NO_OWNERS, assign, bitmap_of, exchange
 from farmd.model.measured.traffic import DEADLINES_MS, ClientWait, GroupSample, Outcomes, SocketActivity

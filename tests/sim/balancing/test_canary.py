@@ -6,8 +6,8 @@ from dataclasses import dataclass, replace
 
 import pytest
 
-from farmd.balancing.canary import TrialClients, judge_canary
-from farmd.balancing.tallies import Symptom, Votes
+from farmd.cluster.balancing.canary import TrialClients, judge_canary
+from farmd.cluster.balancing.tallies import Symptom, Votes
 from farmd.model.measured.traffic import Outcomes
 
 BUCKETS = 4096

@@ -11,7 +11,6 @@ from functools import cache, partial
 from pathlib import Path
 from types import SimpleNamespace
 
-from farmd.checks.probe import CheckFailed, CheckNotRun, CheckSymptom, ModuleProbe
 from farmd.cluster.protocol.values.commands import Happened
 from farmd.config.farm import reader
 from farmd.config.farm.keyring import KeyRing
@@ -25,6 +24,7 @@ from farmd.daemon.network.proxies import NodeProxies
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.weights import OwnWeights
 from farmd.modules import checking
+from farmd.modules.checks.probe import CheckFailed, CheckNotRun, CheckSymptom, ModuleProbe
 from tests.sim.joint.daemon import NAME, SimEngine
 from tests.sim.joint.process import call, running
 from tests.sim.joint.server import JointWorld, Server, SimService, here

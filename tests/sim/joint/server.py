@@ -15,7 +15,6 @@ from pathlib import Path
 from typing import Any, TypeVar, cast
 
 from farmd.base.errors import FarmError
-from farmd.checks.probe import CheckFailed, ModuleProbe
 from farmd.cluster.engine.settings.engine_config import EngineConfig
 from farmd.cluster.protocol.handover import Handover
 from farmd.cluster.protocol.values.commands import Command, Happened, WantVote
@@ -27,6 +26,7 @@ from farmd.config.module.pair import mirror_of
 from farmd.config.module.reader import parse_module
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.cluster.view import NO_BALLOT, VoterSet
+from farmd.modules.checks.probe import CheckFailed, ModuleProbe
 from farmd.modules.memory import ModuleMemory
 from farmd.registers.store import ANSWER_S, RegisterStore, StoredValue
 from farmd.registers.voter_json import answer_data, read_ask

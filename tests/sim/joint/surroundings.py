@@ -11,8 +11,7 @@ from typing import Any
 
 from farmd.base import waiting
 from farmd.base.files.writer import PatientWriter
-from farmd.channel.keys import Keys
-from farmd.checks import watch
+from farmd.cluster.node_tls.keys import Keys
 from farmd.daemon.membership import tiebreaker
 from farmd.daemon.modules import shortage
 from farmd.daemon.modules.footprint import FootprintMonitor
@@ -25,6 +24,7 @@ from farmd.host.cgroups import ControlGroup
 from farmd.mirror.node import status
 from farmd.mirror.node.arbitration import readiness
 from farmd.modules import catalogue, checking, memory
+from farmd.modules.checks import watch
 from farmd.modules.scripts import ScriptRunner
 from farmd.registers import voters
 from tests.sim.joint.daemon import AgentLine

@@ -3,8 +3,8 @@
 
 import pytest
 
-from farmd.checks.probe import CheckSymptom
 from farmd.cluster.protocol.core import Node
+from farmd.modules.checks.probe import CheckSymptom
 from tests.sim.calm import status
 from tests.sim.joint.placements import serving
 from tests.sim.joint.server import GROUP

@@ -3,13 +3,13 @@
 
 import pytest
 
+from farmd.base.findings.catalogue.modules import CHECK_NOT_RUN, STANDBY_STOPPED
 from farmd.cluster.protocol.values.requests import Drain, Ready
 from farmd.daemon.modules import shared_paths
 from farmd.daemon.modules.light import SingleInstance
 from farmd.daemon.policy.eligibility import MET, unmet
 from farmd.daemon.runtime.eligibility import Eligibility
-from farmd.findings.catalogue.modules import CHECK_NOT_RUN, STANDBY_STOPPED
-from farmd.sync.gate import SyncGate
+from farmd.files.shared_paths.gate import SyncGate
 from tests.sim.joint.placements import serving
 from tests.sim.joint.server import GROUP
 from tests.sim.patching import patched

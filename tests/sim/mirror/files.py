@@ -26,11 +26,11 @@ from pathlib import Path
 from greenlet import getcurrent, greenlet
 
 from farmd.base.files import handles
+from farmd.files.copying import beneath
+from farmd.files.copying.native import punch
 from farmd.mirror.activitylog.extents import BLOCK_BYTES, EXTENT_BYTES
 from farmd.mirror.resync.round import SMALL_BYTES
 from farmd.model.cluster.nodes import NodeId
-from farmd.trees import beneath
-from farmd.trees.native import punch
 from tests.sim.mirror.disk import CELLS, DIRECTORY, FILES, NAME, SMALL, Cell, Disk, handle_of_version, is_large
 from tests.sim.mirror.ledger import Violation
 

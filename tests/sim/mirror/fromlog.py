@@ -15,7 +15,7 @@ from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING, cast
 
 from farmd.base.errors import PeerError
-from farmd.findings.catalogue.resync import LOG_SAYS_EVERYTHING, MustCompareAll
+from farmd.base.findings.catalogue.resync import LOG_SAYS_EVERYTHING, MustCompareAll
 from farmd.mirror.activitylog.activitylog import ActivityLog, Batch
 from farmd.mirror.activitylog.extents import Bitmap
 from farmd.mirror.activitylog.log_manager import LogManager

@@ -7,7 +7,7 @@ A resync from the log is shipped code: see `fromlog`. Checkpoints and comparison
 
 from __future__ import annotations
 
-from farmd.findings.catalogue.resync import LOG_SAYS_EVERYTHING, MustCompareAll
+from farmd.base.findings.catalogue.resync import LOG_SAYS_EVERYTHING, MustCompareAll
 from farmd.mirror.datapath.filesystem import MountState
 from farmd.mirror.protocol.events import CheckpointEnded, Requested, ResyncSent, VerifyEnded
 from farmd.mirror.protocol.requests import ResyncRequest

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from farmd.findings.catalogue.roles import PEER_MAY_BE_PRIMARY, REPLICA_STALE
+from farmd.base.findings.catalogue.roles import PEER_MAY_BE_PRIMARY, REPLICA_STALE
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.commands import RequestRefused
 from farmd.mirror.protocol.events import Requested

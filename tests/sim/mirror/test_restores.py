@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from farmd.findings.catalogue.roles import REPLICA_RESTORED, REPLICA_STALE, REPLICA_UNCONFIRMED
+from farmd.base.findings.catalogue.roles import REPLICA_RESTORED, REPLICA_STALE, REPLICA_UNCONFIRMED
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.commands import RequestRefused
 from farmd.mirror.protocol.events import Requested

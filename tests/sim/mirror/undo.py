@@ -22,17 +22,17 @@ from functools import partial
 from pathlib import Path
 
 from farmd.base.files.handles import scoped
+from farmd.files.copying.checksum import Options
+from farmd.files.copying.undo import log
+from farmd.files.copying.undo.file import LOG_NAME, UndoFile
+from farmd.files.copying.undo.keeper import Keeper
+from farmd.files.copying.undo.log import UndoLog
+from farmd.files.copying.undo.rollback import Rollback
 from farmd.mirror.activitylog.activitylog import Batch
 from farmd.mirror.resync.deferred import DeferredChanges
 from farmd.mirror.resync.frames import FrameSocket, Op
 from farmd.mirror.resync.log_target import LogResyncTarget
 from farmd.mirror.resync.round import RoundSender, RoundWork
-from farmd.trees.checksum import Options
-from farmd.trees.undo import log
-from farmd.trees.undo.file import LOG_NAME, UndoFile
-from farmd.trees.undo.keeper import Keeper
-from farmd.trees.undo.log import UndoLog
-from farmd.trees.undo.rollback import Rollback
 from tests.checksum import rig
 from tests.mirror.support.trees import differences
 from tests.sim.mirror.ledger import Violation

@@ -8,12 +8,12 @@ from types import SimpleNamespace, coroutine
 from urllib.parse import parse_qsl
 
 from farmd.base.errors import AnswerLost, DaemonUnreachable, FarmError, PeerError
+from farmd.base.findings.catalogue.api import NO_SUCH_FARM_MEMBER
 from farmd.client import Answer
 from farmd.daemon.runtime.change_route import ChangeRoute
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
-from farmd.diagnosis import nodes_to_ask
-from farmd.findings.catalogue.api import NO_SUCH_FARM_MEMBER
+from farmd.model.cluster.asking import nodes_to_ask
 from farmd.model.runtime.callers import AccessRole, Caller
 from tests.sim.operations.scheduler import pause
 

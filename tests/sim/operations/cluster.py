@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Servers in memory, on which the shipped operations run in their shipped process, through the shipped client.
 
-Shipped: `farmd.operations` with its runner, and the controllers in `server`. Modelled: the engines (`views`), the sync
-agents (`releases`), the revisions (`settings`), the package manager (`maintenance`), applications and the network.
+Shipped: `farmd.control.operations` with its runner, and the controllers in `server`. Modelled: the engines (`views`),
+the sync agents (`releases`), the revisions (`settings`), the package manager (`maintenance`), applications and the
+network.
 """
 
 import asyncio
@@ -13,14 +14,14 @@ from functools import partial
 
 from farmd.base.files.state_file import StateFile
 from farmd.client import Client
+from farmd.control.operations import __main__ as operation_process
+from farmd.control.operations import change, record, upgrade
+from farmd.control.operations.cluster_folder import InForce
 from farmd.daemon import farm_backend
 from farmd.daemon.admin import operations
 from farmd.daemon.modules.rolling import RollLease
 from farmd.daemon.runtime import change_route
 from farmd.model.runtime.events import EventType
-from farmd.operations import __main__ as operation_process
-from farmd.operations import change, record, upgrade
-from farmd.operations.cluster_folder import InForce
 from tests.sim.operations import api
 from tests.sim.operations.judge import Judge
 from tests.sim.operations.maintenance import PACKAGE

@@ -11,14 +11,14 @@ from functools import partial
 from pathlib import Path
 
 from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue.runner import OPERATION_OVERDUE
 from farmd.base.net.codec import to_json
-from farmd.findings.catalogue.runner import OPERATION_OVERDUE
+from farmd.control.operations import apply_folder, follower
+from farmd.control.operations.clients import Clients
+from farmd.control.revisions.files import ClusterFiles
 from farmd.model.operations import UpgradeOrder
 from farmd.model.patching import PatchOrder
 from farmd.model.rolling import ROLL_LEASE_S, ModuleRollOrder, ReleaseOrder
-from farmd.operations import apply_folder, follower
-from farmd.operations.clients import Clients
-from farmd.revisions.files import ClusterFiles
 from tests.sim.operations import api, maintenance, releases, settings
 from tests.sim.operations.cluster import Cluster
 from tests.sim.operations.scheduler import pause

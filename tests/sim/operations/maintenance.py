@@ -4,7 +4,7 @@
 import math
 from collections import namedtuple
 
-from farmd.install.layout import Kind
+from farmd.control.install.layout import Kind
 
 PACKAGE = namedtuple("Package", "version files kind architecture")("2", "new", Kind.DEB, "amd64")
 HANGS, FAILS, RESTARTS_FARMD = "hangs", "fails", "restarts-farmd"

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The sync agents, as a model of `farmd.sync.turns` and `transaction`. An orphan runs the shipped `go_back_alone`."""
+"""The sync agents, as a model of `shared_paths.turns` and `transaction`. An orphan runs the shipped `go_back_alone`."""
 
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -7,10 +7,10 @@ from functools import partial
 
 from farmd.base.envelope import error_data
 from farmd.base.errors import FarmError
-from farmd.findings.catalogue.sync import DEPLOY_ABANDONED, SYNC_BUSY
-from farmd.operations import orphan
-from farmd.operations.clients import Clients
-from farmd.sync.turns import ABANDONED_S
+from farmd.base.findings.catalogue.sync import DEPLOY_ABANDONED, SYNC_BUSY
+from farmd.control.operations import orphan
+from farmd.control.operations.clients import Clients
+from farmd.files.shared_paths.turns import ABANDONED_S
 from tests.sim.operations.scheduler import pause
 from tests.sim.operations.settings import PATH
 

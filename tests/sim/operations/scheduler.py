@@ -16,7 +16,7 @@ from types import SimpleNamespace, coroutine
 from greenlet import getcurrent, greenlet
 
 from farmd.base.errors import FarmError
-from farmd.operations import clock
+from farmd.control.operations import clock
 
 _EPOCH_S = 1_800_000_000.0
 _LONGEST_POLL_S = 3.0

@@ -6,15 +6,15 @@ from dataclasses import replace
 from functools import cache
 
 from farmd.base.errors import ConfigError
+from farmd.base.findings.catalogue.changes import NO_SUCH_SERVICE
+from farmd.base.findings.catalogue.operations import REMOVAL_LACKS_QUORUM
+from farmd.base.findings.catalogue.revisions import CHANGE_UNDER_WAY
 from farmd.config.farm import reader
 from farmd.config.toml_text import tables
+from farmd.control.revisions.files import ClusterFiles, StoredFile
+from farmd.control.revisions.folder import write_modules
 from farmd.daemon.changes.edits import without_member
-from farmd.findings.catalogue.changes import NO_SUCH_SERVICE
-from farmd.findings.catalogue.operations import REMOVAL_LACKS_QUORUM
-from farmd.findings.catalogue.revisions import CHANGE_UNDER_WAY
 from farmd.model.envelope import OPERATION_VARIABLE
-from farmd.revisions.files import ClusterFiles, StoredFile
-from farmd.revisions.folder import write_modules
 from tests.sim.operations.scheduler import pause
 
 PATH = "/srv/www"
@@ -95,7 +95,7 @@ class Settings:
         async with self.between_changes():
             self._is_changing = True
         try:
-            await farmd.operations.refuse_change(operation)
+            await farmd.control.operations.refuse_change(operation)
             await pause(0.05)
             answer = self._answer(files := self._wanted(request.body, asks_all=True))
         finally:

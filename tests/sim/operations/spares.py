@@ -14,18 +14,18 @@ from pathlib import Path
 from types import SimpleNamespace
 
 from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue.changes import REPLICA_NODE_AWAY
+from farmd.base.findings.catalogue.mirror_changes import CHANGE_ON_STANDBY
+from farmd.base.findings.catalogue.module_commands import MODULE_IS_ELSEWHERE, NOT_A_STANDBY
 from farmd.base.net.codec import to_json
 from farmd.config.edit import Set, edit
+from farmd.control.revisions.files import ClusterFiles, StoredFile
 from farmd.daemon.admin.new_standby import NewStandbys
 from farmd.daemon.membership.absence import AbsenceWatch
 from farmd.daemon.modules import spares
-from farmd.findings.catalogue.changes import REPLICA_NODE_AWAY
-from farmd.findings.catalogue.mirror_changes import CHANGE_ON_STANDBY
-from farmd.findings.catalogue.module_commands import MODULE_IS_ELSEWHERE, NOT_A_STANDBY
 from farmd.model.new_standby import NEW_STANDBY, SpareLack, SpareNeeds
 from farmd.model.patching import PatchOrder
 from farmd.model.rolling import ModuleRollOrder
-from farmd.revisions.files import ClusterFiles, StoredFile
 from tests.sim.operations import api, cluster, server, settings
 from tests.sim.operations.scheduler import pause
 from tests.sim.operations.server import returning

@@ -3,11 +3,11 @@
 
 import pytest
 
+from farmd.base.findings.catalogue.module_commands import NO_SUCH_MODULE
+from farmd.base.findings.catalogue.operations import STOPPED_MODULE_NOT_RESTARTED, UPGRADE_UNHEALTHY
+from farmd.base.findings.catalogue.patching import PATCH_UNHEALTHY
+from farmd.base.findings.catalogue.rolling import DEPLOY_TARGET_UNSHARED
 from farmd.base.net.codec import to_json
-from farmd.findings.catalogue.module_commands import NO_SUCH_MODULE
-from farmd.findings.catalogue.operations import STOPPED_MODULE_NOT_RESTARTED, UPGRADE_UNHEALTHY
-from farmd.findings.catalogue.patching import PATCH_UNHEALTHY
-from farmd.findings.catalogue.rolling import DEPLOY_TARGET_UNSHARED
 from farmd.model.operations import UpgradeOrder
 from farmd.model.patching import PatchOrder
 from farmd.model.rolling import ModuleRollOrder, ReleaseOrder

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Helpers that `tests/unit/checks/test_checks.py` shares with other tests."""
+"""Helpers that `tests/unit/modules/checks/test_checks.py` shares with other tests."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ import ssl
 from collections.abc import AsyncIterator
 from typing import Any
 
-from farmd.checks.kinds import build
-from farmd.checks.probe import CheckContext, CheckFailed, ModuleProbe
 from farmd.config.module.values import CheckKind, ModuleCheck
+from farmd.modules.checks.kinds import build
+from farmd.modules.checks.probe import CheckContext, CheckFailed, ModuleProbe
 
 
 async def look(kind: CheckKind, target: str, around: CheckContext | None = None, **settings: Any) -> str:

@@ -16,9 +16,9 @@ from farmd.cluster.engine.config_store import EngineStart
 from farmd.cluster.engine.filter_controls import FilterControls
 from farmd.cluster.engine.net.transport import Transport
 from farmd.cluster.engine.process import Engine
+from farmd.cluster.filter.bitmaps import KernelBitmaps
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
-from farmd.filter.bitmaps import KernelBitmaps
 from farmd.model.cluster.bitmaps import Bitmaps
 from farmd.model.cluster.buckets import ALL_BUCKETS
 from farmd.model.cluster.nodes import BootId

@@ -20,17 +20,17 @@ from farmd import __version__
 from farmd.base.errors import FarmError, KernelError, PeerError
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig, Member
+from farmd.control.joining.token import JoinToken
+from farmd.control.revisions.files import ClusterFiles
+from farmd.control.revisions.revision import Revision, RevisionRank
 from farmd.daemon.changes.coordinator import ChangeCoordinator
 from farmd.daemon.changes.former_ports import two_databases
 from farmd.daemon.changes.requests import ChangeBody
 from farmd.daemon.changes.round import LOCK, NEWEST, TAKE
 from farmd.daemon.changes.routes import ConfigurationRoutes
 from farmd.daemon.membership.join import ClusterAdmission
-from farmd.joining.token import JoinToken
 from farmd.model.network.rules import Address
 from farmd.model.runtime.callers import AccessRole, Caller
-from farmd.revisions.files import ClusterFiles
-from farmd.revisions.revision import Revision, RevisionRank
 
 KEY = KeyRing.new().render()
 FARM_TOML = """\
@@ -145,9 +145,9 @@ class Newcomer:
     """A server that wants to join by node0 of a cluster, and that all reach."""
 
     def __init__(self, cluster: Cluster, home: Path, patch: pytest.MonkeyPatch) -> None:
-        patch.setattr("farmd.joining.echo.check", lambda *_: None)
-        patch.setattr("farmd.joining.network.is_behind_router", lambda _: False)
-        patch.setattr("farmd.joining.frames.fitting", lambda config, **_: config.delivery)
+        patch.setattr("farmd.control.joining.echo.check", lambda *_: None)
+        patch.setattr("farmd.control.joining.network.is_behind_router", lambda _: False)
+        patch.setattr("farmd.control.joining.frames.fitting", lambda config, **_: config.delivery)
         self.keeper = cluster.keepers["node0"]
         for name in ("ca.pem", "ca.key"):
             self.keeper.farm_toml.with_name(name).write_text(name)

@@ -4,11 +4,11 @@
 import asyncio
 import io
 
-from farmd.cli.main import run
 from farmd.client import Client
 from farmd.daemon.api import server
-from tests.unit.console.browsing import send
+from farmd.interfaces.cli.main import run
 from tests.unit.fake_farmd import FakeFarmd
+from tests.unit.interfaces.console.browsing import send
 
 
 class InProcessApi:

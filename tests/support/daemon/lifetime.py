@@ -6,7 +6,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from farmd.cluster.engine.config_store import KeyedConfig
-from farmd.revisions import folder
+from farmd.control.revisions import folder
 from tests.unit.alone import write_farm
 
 PEERS = ("10.77.0.12", "10.77.0.13")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Helpers that `tests/unit/filter/test_tables.py` shares with other tests."""
+"""Helpers that `tests/unit/cluster/filter/test_tables.py` shares with other tests."""
 
 from __future__ import annotations
 

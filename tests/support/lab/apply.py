@@ -16,7 +16,9 @@ PATIENCE_S = 120
 
 
 def ctl(farm: Farm, node: str, *arguments: str) -> subprocess.CompletedProcess[str]:
-    return forkserver.run("farmd.cli", "--socket", str(farm.lab.api(node).path), *arguments, timeout_s=PATIENCE_S)
+    return forkserver.run(
+        "farmd.interfaces.cli", "--socket", str(farm.lab.api(node).path), *arguments, timeout_s=PATIENCE_S
+    )
 
 
 def with_port(farm: Farm, node: str, port: int) -> None:

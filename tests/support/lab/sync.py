@@ -13,7 +13,7 @@ NODES = ["node1", "node2", "node3"]
 
 
 def farmctl(farm: Farm, node: str, *words: str) -> subprocess.CompletedProcess[str]:
-    return forkserver.run("farmd.cli", "--socket", str(farm.lab.api(node).path), *words, timeout_s=300)
+    return forkserver.run("farmd.interfaces.cli", "--socket", str(farm.lab.api(node).path), *words, timeout_s=300)
 
 
 def must(farm: Farm, node: str, *words: str) -> str:

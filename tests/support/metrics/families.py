@@ -1,12 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Helpers that `tests/unit/metrics/test_families.py` shares with other tests."""
+"""Helpers that `tests/unit/status/metrics/test_families.py` shares with other tests."""
 
 from __future__ import annotations
 
-from farmd.findings.catalogue.balancing import GREEDY_CLIENT
-from farmd.findings.catalogue.members import NODE_FAILED
-from farmd.metrics.families import ExporterFacts, Reading, Scrape
-from farmd.metrics.totals import Totals
+from farmd.base.findings.catalogue.balancing import GREEDY_CLIENT
+from farmd.base.findings.catalogue.members import NODE_FAILED
 from farmd.model.answers import (
     CheckData,
     CounterData,
@@ -20,6 +18,8 @@ from farmd.model.answers import (
 )
 from farmd.model.cluster.nodes import Role
 from farmd.model.measured.traffic import RuleTraffic
+from farmd.status.metrics.families import ExporterFacts, Reading, Scrape
+from farmd.status.metrics.totals import Totals
 from tests.unit.fake_farmd import farm_status
 
 NODE = ExporterFacts("web", "node1", Role.NODE, "1.2.3", "3.11.2")

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from farmd.base.errors import FarmError
-from farmd.findings.finding import FindingKind
+from farmd.base.findings.finding import FindingKind
 from farmd.mirror.protocol.commands import (
     ClaimRegister,
     MirrorCommand,

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Helpers that `tests/unit/web/test_access.py` shares with other tests."""
+"""Helpers that `tests/unit/interfaces/web/test_access.py` shares with other tests."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
-from farmd.access import authenticator, passes
-from farmd.access.authenticator import Authenticator
 from farmd.base.net.http_client import exchange
 from farmd.base.net.httpd import ClientLimits, HttpServer
 from farmd.client import network_socket
 from farmd.config.farm.keyring import KeyRing
+from farmd.control.access import authenticator, passes
+from farmd.control.access.authenticator import Authenticator
+from farmd.control.joining import certificates, founding
 from farmd.daemon.api import server as api
 from farmd.daemon.api import unix_socket
-from farmd.joining import certificates, founding
+from farmd.interfaces.web.__main__ import build
+from farmd.interfaces.web.certificate import ShownCertificates
+from farmd.interfaces.web.forwarding import Farmd
 from farmd.model.runtime.callers import Caller
-from farmd.web.__main__ import build
-from farmd.web.certificate import ShownCertificates
-from farmd.web.forwarding import Farmd
 from tests.unit.fake_farmd import FakeFarmd
 
 RING = KeyRing.new()

@@ -20,10 +20,10 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, JSONResponse, Response
 from starlette.routing import Route
 
-from farmd.access import openid
 from farmd.base.net.httpd import HttpServer
-from farmd.joining import certificates
-from tests.unit.console.browsing import Site
+from farmd.control.access import openid
+from farmd.control.joining import certificates
+from tests.unit.interfaces.console.browsing import Site
 
 SECRET = "known to both"
 

@@ -6,7 +6,7 @@ from urllib.parse import urlsplit
 
 from playwright.sync_api import expect
 
-from farmd.console.visit import COOKIE
+from farmd.interfaces.console.visit import COOKIE
 
 
 def cookie_of(page):

@@ -15,7 +15,7 @@ from unittest.mock import Mock
 import pytest
 
 from farmd.base.errors import KernelError
-from farmd.findings.catalogue.system import CGROUP_NOT_LISTED
+from farmd.base.findings.catalogue.system import CGROUP_NOT_LISTED
 from farmd.host import cgroups, processes
 from farmd.host.cgroups import ControlGroup
 from farmd.host.frames import gateway

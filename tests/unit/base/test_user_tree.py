@@ -9,11 +9,11 @@ import pytest
 
 from farmd.base.errors import ConfigError
 from farmd.base.files.user_tree import create_file, open_file, pinned_folder, read_tree
-from farmd.cli.deploy import _real_folder
+from farmd.base.findings.catalogue.sync import NOT_A_RELEASE
 from farmd.config.module.source import stage
 from farmd.config.safekit.package import pack
 from farmd.config.text_file import read_bytes
-from farmd.findings.catalogue.sync import NOT_A_RELEASE
+from farmd.interfaces.cli.deploy import _real_folder
 from tests.raising import raises_kind
 
 pytestmark = pytest.mark.root

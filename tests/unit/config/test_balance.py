@@ -13,7 +13,7 @@ from farmd.config.farm import reader
 from farmd.config.farm.config_id import agreed_text, config_id, with_agreed
 from farmd.config.module.reader import parse_module
 from farmd.config.module.writer import FIRST, render_module
-from farmd.joining import farm_text
+from farmd.control.joining import farm_text
 from tests.unit.config.samples import FARM
 
 LOAD = 'balance = "load"\naccess_log = "/var/log/shop.log"'

@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from farmd.base.findings.catalogue.mirror_changes import KEY_NOT_REWRITTEN
 from farmd.config.edit import Append, Remove, Rename, Set, edit, values_of
 from farmd.config.positions import EntryPart
-from farmd.findings.catalogue.mirror_changes import KEY_NOT_REWRITTEN
 from tests.raising import raises_kind
 
 SAVED = {

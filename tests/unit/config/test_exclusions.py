@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from farmd.config.mirror.exclusions import pattern_fault
-from farmd.trees.native import excludes
+from farmd.files.copying.native import excludes
 
 
 @pytest.mark.parametrize(

@@ -14,14 +14,14 @@ import pytest
 from farmd.cluster.engine.config_store import ConfigStore, EngineStart, KeyedConfig
 from farmd.cluster.engine.filter_controls import FilterControls
 from farmd.cluster.engine.settings.fingerprint import needing_new_engine
+from farmd.cluster.filter import lone_fence
 from farmd.config.farm.values import Delivery, Listen, dropped_services
 from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
 from farmd.daemon.network.fence import BalancerFence
 from farmd.daemon.policy.explain import explain
-from farmd.doctor import behind_balancer
-from farmd.doctor.facts import HealthFacts, VipFacts
-from farmd.doctor.finding import Level
-from farmd.filter import lone_fence
+from farmd.interfaces.doctor import behind_balancer
+from farmd.interfaces.doctor.facts import HealthFacts, VipFacts
+from farmd.interfaces.doctor.finding import Level
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.network.question import Question
 from farmd.model.network.rules import Rule

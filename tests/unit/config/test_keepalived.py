@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import ConfigError
+from farmd.base.findings.catalogue.keepalived import OUTPUT_EXISTS
 from farmd.config.keepalived.claims import Carried, Unneeded
 from farmd.config.keepalived.folder import read_import, write_import
 from farmd.config.keepalived.lines import ConfLines
 from farmd.config.keepalived.modules import NodeFile, import_files
 from farmd.config.keepalived.other_keywords import UNNEEDED_KEYWORDS
 from farmd.config.module.review import review
-from farmd.findings.catalogue.keepalived import OUTPUT_EXISTS
 from farmd.model.runtime.resources import ResourceState
 from farmd.modules.decisions import decide, failover_rules
 from tests.lab.keepalived import lvs

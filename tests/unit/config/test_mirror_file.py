@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import ConfigError
+from farmd.base.findings.catalogue.mirror_settings import DIRECTORIES_OVERLAP
 from farmd.config.mirror.reader import ACKS, Directory, MirrorConfig, as_text, check, load, overlap_error, parse, save
-from farmd.findings.catalogue.mirror_settings import DIRECTORIES_OVERLAP
 from farmd.mirror.protocol.acks import AckMode
 from tests.raising import assert_kind
 

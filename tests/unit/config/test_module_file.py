@@ -10,13 +10,13 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import ConfigError
+from farmd.base.findings.catalogue.files import RULE_WITHOUT_CHECK, UNIT_OF_OTHER_MODULE
+from farmd.base.findings.catalogue.revisions import CHANGE_OVERTAKEN
 from farmd.config.durations import parse_seconds
 from farmd.config.farm import reader
 from farmd.config.module import store
 from farmd.config.module.reader import parse_module
 from farmd.config.module.values import CheckKind, CheckPhase, ModuleAction, ModuleConfig, host_port
-from farmd.findings.catalogue.files import RULE_WITHOUT_CHECK, UNIT_OF_OTHER_MODULE
-from farmd.findings.catalogue.revisions import CHANGE_OVERTAKEN
 from tests.raising import raises_kind
 from tests.support.config.module_file import (
     FARM,

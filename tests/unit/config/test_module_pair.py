@@ -11,6 +11,15 @@ import pytest
 
 from farmd.base.clock import boot_id
 from farmd.base.errors import ConfigError, Refused
+from farmd.base.findings.catalogue.changes import REPLICA_NODE_AWAY
+from farmd.base.findings.catalogue.files import DATA_DIRECTORY_MISSING
+from farmd.base.findings.catalogue.mirror_changes import (
+    IMAGE_CANNOT_SHRINK,
+    MIRROR_CHANGE_HAS_NO_UNDO,
+    MIRROR_SETTING_IS_FIXED,
+    NODES_REORDERED,
+    STANDBY_MOVE_NEEDS_PRIMARY,
+)
 from farmd.base.phrases import in_bytes
 from farmd.cluster.engine.settings.fingerprint import check_change
 from farmd.config.farm import reader
@@ -21,25 +30,16 @@ from farmd.config.module.folder import load_modules
 from farmd.config.module.pair import mirror_of
 from farmd.config.module.reader import parse_module
 from farmd.config.module.writer import render_module
+from farmd.control.revisions.files import ClusterFiles
 from farmd.daemon.changes import rules
 from farmd.daemon.changes.edits import with_module
 from farmd.daemon.changes.host_rules import unsafe_moves
 from farmd.daemon.changes.initial_data import check_new_pairs
 from farmd.daemon.changes.proposal import Proposal, Via
-from farmd.findings.catalogue.changes import REPLICA_NODE_AWAY
-from farmd.findings.catalogue.files import DATA_DIRECTORY_MISSING
-from farmd.findings.catalogue.mirror_changes import (
-    IMAGE_CANNOT_SHRINK,
-    MIRROR_CHANGE_HAS_NO_UNDO,
-    MIRROR_SETTING_IS_FIXED,
-    NODES_REORDERED,
-    STANDBY_MOVE_NEEDS_PRIMARY,
-)
 from farmd.mirror.node.arbitration import arbiters
 from farmd.model.mirror.arbiter import Claim, ClaimReason
 from farmd.model.mirror.generation import Generation
 from farmd.modules import memory
-from farmd.revisions.files import ClusterFiles
 from tests.raising import raises_kind
 from tests.support.config.module_pair import (
     FARM,

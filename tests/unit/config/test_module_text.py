@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from farmd.cli.main import run
 from farmd.config.farm import reader
 from farmd.config.module import store
 from farmd.config.module.reader import parse_module
 from farmd.config.module.writer import FIRST, lost_in_toml, render_module, with_macro_services
+from farmd.interfaces.cli.main import run
 from tests.support.config.module_file import FARM, WEB, source
 from tests.support.config.safekit import SHOP, read
 

@@ -13,10 +13,7 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import ConfigError, FarmError
-from farmd.checks.kinds import build
-from farmd.checks.probe import CheckContext
-from farmd.cli.module.install import check
-from farmd.cli.session import Session
+from farmd.base.findings.catalogue.files import CHECK_HOST
 from farmd.config.farm import reader
 from farmd.config.module import store
 from farmd.config.module.check_targets import target_fault
@@ -27,8 +24,11 @@ from farmd.config.module.source import name_of
 from farmd.config.module.values import CheckKind, ModuleCheck
 from farmd.config.safekit.package import load_package
 from farmd.daemon.modules import trial_job
-from farmd.findings.catalogue.files import CHECK_HOST
+from farmd.interfaces.cli.module.install import check
+from farmd.interfaces.cli.session import Session
 from farmd.modules import standby
+from farmd.modules.checks.kinds import build
+from farmd.modules.checks.probe import CheckContext
 from farmd.modules.machine import TRANSITIONS, ModuleState
 from tests.unit.config.samples import FARM, MODULE, SAVED, USERCONFIG
 

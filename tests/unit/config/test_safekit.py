@@ -14,6 +14,7 @@ from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
 from farmd.base.errors import ConfigError, FarmError
+from farmd.base.findings.catalogue.files import NO_MACROS
 from farmd.config.farm import reader
 from farmd.config.module import store
 from farmd.config.module.folder import load_any
@@ -23,7 +24,6 @@ from farmd.config.safekit.document import SafeElement, parse_xml, render_xml
 from farmd.config.safekit.explain import explain_tree
 from farmd.config.safekit.reader import parse_userconfig
 from farmd.config.safekit.vocabulary import TAGS, WordEffect
-from farmd.findings.catalogue.files import NO_MACROS
 from tests.raising import raises_kind
 from tests.support.config.safekit import (
     SHOP,

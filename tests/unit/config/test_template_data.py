@@ -6,11 +6,11 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import ConfigError
+from farmd.base.findings.catalogue.restoring import TEMPLATE_HAS_NO_DATA
 from farmd.config.module.extend import with_data_settings
 from farmd.config.module.reader import parse_module
 from farmd.config.module.template import load_backup_file, load_template, written_backup
 from farmd.config.module.values import BackupSettings
-from farmd.findings.catalogue.restoring import TEMPLATE_HAS_NO_DATA
 from tests.raising import raises_kind
 
 PLANNED = 'mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv/db"]\nservices = ["db"]\nack = "barrier"\n'

@@ -15,19 +15,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from farmd.base.errors import ConfigError, Refused
-from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
-from farmd.config.farm.keyring import KeyRing
-from farmd.config.farm.values import ServerConfig
-from farmd.config.mirror.reader import Directory, MirrorConfig, save
-from farmd.config.module import store
-from farmd.daemon import main, server
-from farmd.daemon.changes.reload import Reloader
-from farmd.daemon.changes.startup import examine, load_at_start
-from farmd.daemon.local_farm import LocalFarm
-from farmd.daemon.mirrors.manager import Mirrors
-from farmd.daemon.mirrors.orphans import OrphanedMirrors
-from farmd.daemon.modules.removed import RemovedMirrors
-from farmd.findings.catalogue.changes import (
+from farmd.base.findings.catalogue.changes import (
     ADDRESS_MISSING,
     CHANGE_ENDS_MIRROR,
     CHANGE_RESETS_CONNECTIONS,
@@ -38,12 +26,24 @@ from farmd.findings.catalogue.changes import (
     RESTART_LOSES_QUORUM,
     WITNESS_HAS_CLIENTS,
 )
-from farmd.findings.catalogue.founding import CONFIG_FOLDER_MISSING
-from farmd.joining import founding
+from farmd.base.findings.catalogue.founding import CONFIG_FOLDER_MISSING
+from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
+from farmd.config.farm.keyring import KeyRing
+from farmd.config.farm.values import ServerConfig
+from farmd.config.mirror.reader import Directory, MirrorConfig, save
+from farmd.config.module import store
+from farmd.control.joining import founding
+from farmd.control.revisions import folder
+from farmd.control.revisions.files import AUTHORITY
+from farmd.control.revisions.revision import Revision
+from farmd.daemon import main, server
+from farmd.daemon.changes.reload import Reloader
+from farmd.daemon.changes.startup import examine, load_at_start
+from farmd.daemon.local_farm import LocalFarm
+from farmd.daemon.mirrors.manager import Mirrors
+from farmd.daemon.mirrors.orphans import OrphanedMirrors
+from farmd.daemon.modules.removed import RemovedMirrors
 from farmd.model.cluster.nodes import MemberState
-from farmd.revisions import folder
-from farmd.revisions.files import AUTHORITY
-from farmd.revisions.revision import Revision
 from tests.raising import raises_kind, raises_variant
 from tests.support.daemon.lifetime import (
     MIRRORED,

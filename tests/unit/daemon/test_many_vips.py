@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
+from farmd.cluster.filter import tables
 from farmd.config.farm import reader
 from farmd.config.farm.values import dropped_services
 from farmd.config.module.reader import parse_module
 from farmd.daemon.changes.host_rules import host_faults
-from farmd.filter import tables
 from farmd.host.firewall import needs
 from farmd.host.net import interfaces
 from farmd.host.vips import local_routes, setup

@@ -21,19 +21,19 @@ from unittest.mock import Mock
 import pytest
 
 from farmd.base.errors import FarmError
-from farmd.cli.errors import ExitCode
-from farmd.cli.main import run
+from farmd.base.findings.catalogue.changes import CHANGE_RESETS_CONNECTIONS, RUN_DIRECTORY_READ_ONLY
 from farmd.client import Client
 from farmd.cluster.engine.config_store import ConfigStore
+from farmd.cluster.filter.control import purge
 from farmd.cluster.protocol.values.binary import read_voter_set
 from farmd.config.farm import reader
+from farmd.control.revisions.files import with_own
+from farmd.control.revisions.folder import archive_of, note_used
 from farmd.daemon.changes.startup import load_at_start, undo_unfit_edit
 from farmd.daemon.runtime.engine import EngineSupervisor
-from farmd.filter.control import purge
-from farmd.findings.catalogue.changes import CHANGE_RESETS_CONNECTIONS, RUN_DIRECTORY_READ_ONLY
 from farmd.host.launch import PlainProcesses
-from farmd.revisions.files import with_own
-from farmd.revisions.folder import archive_of, note_used
+from farmd.interfaces.cli.errors import ExitCode
+from farmd.interfaces.cli.main import run
 from tests.raising import raises_variant
 from tests.unit import farms
 from tests.unit.alone import write_farm
@@ -352,7 +352,7 @@ def test_farmd_refuses_a_time_namespace_where_leases_would_end_too_late(tmp_path
 
 def test_systemd_never_gives_up() -> None:
     kept = set()
-    for path in (Path(__file__).parents[3] / "farmd/install/units").glob("*.service"):
+    for path in (Path(__file__).parents[3] / "farmd/control/install/units").glob("*.service"):
         unit = ConfigParser(strict=False, interpolation=None)
         unit.read(path)
         if unit["Service"].get("Restart") == "always":
@@ -365,7 +365,9 @@ def test_an_engine_that_fails_for_want_of_descriptors_does_not_end_farmd(monkeyp
     """farmd then looks for an edit of farm.toml to undo, which needs descriptors, too."""
     configs: Any = SimpleNamespace(current=SimpleNamespace(config=farms.config()))
     supervisor = EngineSupervisor(configs, farms.config(), print, Mock(), PlainProcesses())
-    monkeypatch.setattr("farmd.revisions.folder.go_back", going_back := Mock(side_effect=OSError(errno.EMFILE, "")))
+    monkeypatch.setattr(
+        "farmd.control.revisions.folder.go_back", going_back := Mock(side_effect=OSError(errno.EMFILE, ""))
+    )
 
     supervisor._undo_edit()
 

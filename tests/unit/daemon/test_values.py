@@ -14,12 +14,13 @@ from scapy.layers.inet import ICMP, IP, TCP, UDP, IPerror
 from scapy.layers.inet6 import ICMPv6EchoRequest, IPerror6, IPv6, IPv6ExtHdrFragment
 from scapy.layers.l2 import Ether
 
+from farmd.base.findings.catalogue.api import NO_SUCH_RULE, PACKET_ID_OUT_OF_RANGE
 from farmd.base.net.codec import from_json, to_json
 from farmd.cluster.engine.report import EngineReport
+from farmd.cluster.filter.control import Probe
+from farmd.cluster.filter.reasons import Reason, Verdict
 from farmd.config.farm.values import FarmConfig, Profile
 from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
-from farmd.console.seen import Seen
-from farmd.console.views.overview import remedy_link
 from farmd.daemon.admin.history import ConnectionHistory
 from farmd.daemon.modules.plan import no_failover_warning
 from farmd.daemon.modules.status import DecisionLog, decisions
@@ -27,9 +28,8 @@ from farmd.daemon.policy.explain import explain
 from farmd.daemon.policy.probe_frames import ProbeFlow, probe_frames
 from farmd.daemon.policy.status import LocalFacts, farm_status
 from farmd.daemon.runtime.events import EventLog
-from farmd.filter.control import Probe
-from farmd.filter.reasons import Reason, Verdict
-from farmd.findings.catalogue.api import NO_SUCH_RULE, PACKET_ID_OUT_OF_RANGE
+from farmd.interfaces.console.seen import Seen
+from farmd.interfaces.console.views.overview import remedy_link
 from farmd.model.answers import CheckData, EventData
 from farmd.model.cluster.nodes import MemberState, NodeId
 from farmd.model.cluster.unavailability import Unavailability
@@ -41,7 +41,7 @@ from tests.native.buckets import bucket_of
 from tests.raising import raises_variant
 from tests.support.metrics.families import module
 from tests.unit import farms
-from tests.unit.findings.worded import module_problems
+from tests.unit.base.findings.worded import module_problems
 
 NOW_NS = 10**12 - 4 * 10**8
 CLIENT = ip_address("203.0.113.7")

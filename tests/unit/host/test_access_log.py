@@ -8,7 +8,11 @@ from ipaddress import ip_address
 
 import pytest
 
-from farmd.findings.catalogue.access_logs import ACCESS_LOG_NOT_A_FILE, ACCESS_LOG_NOT_UNDERSTOOD, ACCESS_LOG_UNREADABLE
+from farmd.base.findings.catalogue.access_logs import (
+    ACCESS_LOG_NOT_A_FILE,
+    ACCESS_LOG_NOT_UNDERSTOOD,
+    ACCESS_LOG_UNREADABLE,
+)
 from farmd.host.access_log import STRANGE_LINES, TAIL_BYTES, TAIL_LINES, AccessLog
 from farmd.host.log_lines import parse_line
 

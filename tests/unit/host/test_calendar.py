@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from farmd.findings.catalogue.timers import SCHEDULE_UNREADABLE
+from farmd.base.findings.catalogue.timers import SCHEDULE_UNREADABLE
 from farmd.host.calendar import times_after
 from tests.raising import raises_kind
 

@@ -9,11 +9,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from farmd.cli.cluster import firewall as cli
-from farmd.findings.catalogue.host import FIREWALL_FAILED
+from farmd.base.findings.catalogue.host import FIREWALL_FAILED
 from farmd.host.firewall import cards, control, firewalld, needs, nftables, ufw
 from farmd.host.firewall.openings import ANYONE, Opening, is_settled
 from farmd.host.net import addresses
+from farmd.interfaces.cli.cluster import firewall as cli
 from tests.unit.namespaces import Namespace
 
 

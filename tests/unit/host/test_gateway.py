@@ -18,13 +18,13 @@ from hypothesis import strategies as st
 from scapy.layers.inet6 import ICMPv6ND_NA, ICMPv6ND_NS, ICMPv6NDOptDstLLAddr, ICMPv6NDOptSrcLLAddr, IPv6
 from scapy.layers.l2 import ARP, Ether
 
+from farmd.base.findings.catalogue.system import RAW_SOCKETS_FORBIDDEN, ROOT_NEEDED
 from farmd.config.farm.values import Delivery, Profile
 from farmd.daemon.membership.gateway import GatewayMonitor
-from farmd.doctor import ask_host, examine
-from farmd.findings.catalogue.system import RAW_SOCKETS_FORBIDDEN, ROOT_NEEDED
 from farmd.host.frames import neighbour
 from farmd.host.frames.gateway import reachable
 from farmd.host.net import interfaces
+from farmd.interfaces.doctor import ask_host, examine
 from farmd.model.cluster.nodes import MemberState
 from farmd.model.network.interfaces import InterfaceFacts
 from tests.raising import raises_kind

@@ -9,8 +9,8 @@ from ipaddress import ip_address
 
 import pytest
 
-from farmd.findings.catalogue.interfaces import NO_INTERFACE_WITH_ADDRESS
-from farmd.findings.catalogue.system import INTERFACE_MISNAMED
+from farmd.base.findings.catalogue.interfaces import NO_INTERFACE_WITH_ADDRESS
+from farmd.base.findings.catalogue.system import INTERFACE_MISNAMED
 from farmd.host.net.interfaces import every, facts
 from tests.raising import raises_kind
 from tests.unit.namespaces import Namespace

@@ -8,7 +8,7 @@ from ipaddress import ip_address
 
 import pytest
 
-from farmd.findings.catalogue.system import NETLINK_FAILED
+from farmd.base.findings.catalogue.system import NETLINK_FAILED
 from farmd.host.net import ethtool, link_state
 from farmd.host.net.addresses import places
 from tests.raising import raises_kind

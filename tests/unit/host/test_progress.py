@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.findings.catalogue.host import START_HANGS
+from farmd.base.findings.catalogue.host import START_HANGS
 from farmd.host import progress
 from farmd.host.launch import LastingProcess, PlainProcesses, launch
 from farmd.host.progress import LONGEST_S, QUIET_S, StartProgress

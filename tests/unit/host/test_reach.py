@@ -9,7 +9,7 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from farmd.findings.catalogue.system import CANNOT_LISTEN_FOR_FRAMES
+from farmd.base.findings.catalogue.system import CANNOT_LISTEN_FOR_FRAMES
 from farmd.host.frames import packet_filter, reach
 from farmd.host.frames.reach import Choice, FrameSigner, Reach, Silence
 from farmd.host.vips.answering import AnswerWatch

@@ -16,14 +16,14 @@ from typing import Any
 import pytest
 from pyroute2.netlink.exceptions import NetlinkError
 
+from farmd.base.findings.catalogue.interfaces import IPV6_OFF_ON_LO, OWN_MAC_IS_VIRTUAL, VIP_CONFIGURED_ELSEWHERE
+from farmd.base.findings.catalogue.system import RUN_FILE_UNWRITABLE
 from farmd.base.net import sysctl
 from farmd.config.farm import reader
 from farmd.config.farm.values import AttachMode, Delivery, FarmConfig
-from farmd.doctor import ask_farm, farm
-from farmd.findings.catalogue.interfaces import IPV6_OFF_ON_LO, OWN_MAC_IS_VIRTUAL, VIP_CONFIGURED_ELSEWHERE
-from farmd.findings.catalogue.system import RUN_FILE_UNWRITABLE
 from farmd.host.net import interfaces
 from farmd.host.vips import setup
+from farmd.interfaces.doctor import ask_farm, farm
 from farmd.model.network.interfaces import InterfaceFacts
 from tests.raising import raises_kind
 from tests.support.host.setup import (

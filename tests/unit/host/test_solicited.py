@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.findings.catalogue.interfaces import MULTICAST_NOT_JOINED
+from farmd.base.findings.catalogue.interfaces import MULTICAST_NOT_JOINED
 from farmd.host.frames import solicited
 from farmd.host.frames.neighbour import solicited_group
 from farmd.host.net import interfaces

@@ -13,9 +13,9 @@ from unittest.mock import AsyncMock, call
 import pytest
 
 from farmd.base.errors import KernelError
+from farmd.base.findings.catalogue.system import UNIT_FAILED
 from farmd.base.privacy import private
 from farmd.base.programs import CommandEnd
-from farmd.findings.catalogue.system import UNIT_FAILED
 from farmd.host import command, systemd
 from tests.raising import raises_kind
 
@@ -91,7 +91,7 @@ async def test_a_unit_that_does_not_start_says_why_itself(monkeypatch: pytest.Mo
 
 def test_the_end_of_a_virtual_machine_that_has_died_is_not_waited_for(tmp_path: Path) -> None:
     """Nobody reads its monitor any more. Its server could not take it back before systemd's patience was over."""
-    unit = (Path(__file__).parents[3] / "farmd/install/units/farm-vm@.service").read_text()
+    unit = (Path(__file__).parents[3] / "farmd/control/install/units/farm-vm@.service").read_text()
     unit = unit.replace("\\\n", " ").replace("$$", "$")  # As systemd reads it.
     stop = re.findall("(?m)^ExecStop=(.*)", unit.replace("/run/farm-vm-%i", str(tmp_path)))
     os.mkfifo(tmp_path / "monitor.in")

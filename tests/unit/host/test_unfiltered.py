@@ -10,17 +10,17 @@ from pathlib import Path
 
 import pytest
 
+from farmd.base.findings.catalogue.changes import INTERFACE_UNUSABLE
 from farmd.config.farm import reader
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import Delivery, FarmConfig
+from farmd.control.revisions import folder
 from farmd.daemon.changes.files import parse_for_this_node
 from farmd.daemon.changes.host_rules import check_node_table
 from farmd.daemon.changes.startup import load_at_start
-from farmd.doctor import examine
-from farmd.findings.catalogue.changes import INTERFACE_UNUSABLE
 from farmd.host.vips.answering import AnswerWatch
 from farmd.host.vips.unfiltered import unfiltered
-from farmd.revisions import folder
+from farmd.interfaces.doctor import examine
 from tests.raising import raises_kind
 from tests.support.joining.frames import TEXT
 from tests.unit.namespaces import Namespace

@@ -12,6 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from farmd.files.copying.checksum import PassProgress
 from farmd.mirror.activitylog import journal
 from farmd.mirror.activitylog.extents import (
     BLOCK_BYTES,
@@ -41,7 +42,6 @@ from farmd.mirror.resync.round import SMALL_BYTES
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.mirror.arbiter import Claim, ClaimReason, Register, decode_register, encode_register
 from farmd.model.mirror.generation import MAX_HISTORY, Cause, Generation, HistoryEntry
-from farmd.trees.checksum import PassProgress
 
 MIRROR = bytes(range(16))
 U64 = st.integers(0, (1 << 64) - 1)

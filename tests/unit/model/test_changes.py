@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """No command and no kind of operation is outside the table. tests/acceptance/test_doors.py does that for routes."""
 
-from farmd.cli.command_table import COMMANDS
+from farmd.control.operations.kinds import KINDS
+from farmd.interfaces.cli.command_table import COMMANDS
 from farmd.model.changes import CHANGES, CHANGING_COMMANDS
-from farmd.operations.kinds import KINDS
 
 ONLY_LOOK = {
     *("status", "top", "why", "events", "logs", "doctor", "help", "history", "module wait", "module check"),

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from farmd.filter.hash import bucket_of as dataplane_bucket_of
+from farmd.cluster.filter.hash import bucket_of as dataplane_bucket_of
 from farmd.model.cluster.buckets import BUCKETS
 from farmd.model.network.rules import Affinity
 from farmd.model.network.siphash import client_message, factors, shortened, siphash13

@@ -7,7 +7,7 @@ import random
 from enum import Enum
 from itertools import pairwise
 
-from farmd.findings.catalogue.resync import MustCompareAll
+from farmd.base.findings.catalogue.resync import MustCompareAll
 from farmd.mirror.resync.steps import AFTER_FAILURE, STEP_TRANSITIONS, resync_steps
 from farmd.model.cluster.nodes import Power
 from farmd.model.runtime.transitions import ANY, BEGIN, Transitions

@@ -21,24 +21,24 @@ from urllib.parse import urlsplit
 import pytest
 
 from farmd.base.errors import Refused
-from farmd.cli.module import install
-from farmd.cli.session import Session
-from farmd.config.module.reader import parse_module
-from farmd.daemon.modules import routes
-from farmd.findings.catalogue.files import (
+from farmd.base.findings.catalogue.files import (
     DATA_NOT_FOUND,
     LISTENS_ON_LOOPBACK,
     PEER_WITHOUT_MIRROR,
     UNIT_HAS_PARTS,
     UNIT_NOT_RUNNING,
 )
-from farmd.findings.catalogue.operations import MODULE_HAS_OTHER_VIPS
+from farmd.base.findings.catalogue.operations import MODULE_HAS_OTHER_VIPS
+from farmd.config.module.reader import parse_module
+from farmd.control.operations import module_add
+from farmd.control.operations.module_add import refuse_lost_vips
+from farmd.daemon.modules import routes
 from farmd.host import datafolders, systemd
+from farmd.interfaces.cli.module import install
+from farmd.interfaces.cli.session import Session
 from farmd.model.module_options import ReadyOptions
 from farmd.model.plans import ChangePlan, Consent
 from farmd.modules import catalogue
-from farmd.operations import module_add
-from farmd.operations.module_add import refuse_lost_vips
 from tests.raising import raises_kind
 
 

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import ConfigError
-from farmd.cli.cluster import firewall
 from farmd.config.farm import reader
 from farmd.config.module.reader import parse_module
 from farmd.config.module.writer import render_module
+from farmd.interfaces.cli.cluster import firewall
 from farmd.model.runtime.resources import ResourceState
 from farmd.modules.preference import STEP_DOWN, Preference
 from farmd.modules.single_owner import OwnerSeen, SingleOwner

@@ -16,7 +16,6 @@ import pytest
 
 from farmd.base.clock import boot_id
 from farmd.base.errors import FarmError, PeerError
-from farmd.checks.probe import CheckFailed, ModuleProbe
 from farmd.config.module.values import ModuleConfig, ModuleMode, OtherModule, PairConfig
 from farmd.daemon.modules import manager
 from farmd.daemon.modules.fence import ApplicationFence
@@ -30,6 +29,7 @@ from farmd.model.runtime.resources import ResourceState
 from farmd.modules import memory
 from farmd.modules.check_now import check_now
 from farmd.modules.checking import ModuleChecks
+from farmd.modules.checks.probe import CheckFailed, ModuleProbe
 from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.memory import ModuleMemory
 from farmd.modules.outside import DaemonCalls
@@ -42,8 +42,8 @@ from tests.support.modules.supervisor import (
     supervisor_maker,
 )
 from tests.unit import farms
+from tests.unit.base.findings.worded import module_problems
 from tests.unit.fake_engine import FakeEngine
-from tests.unit.findings.worded import module_problems
 from tests.unit.waiting import until
 
 
@@ -564,7 +564,7 @@ async def test_starts_that_a_lack_prevents_do_not_count(
 
 def test_systemd_does_not_end_the_programs_of_checks_before_farmd() -> None:
     """The check would fail, and farmd would restart a healthy application while it ends."""
-    unit = Path(__file__).parents[3] / "farmd/install/units/farmd.service"
+    unit = Path(__file__).parents[3] / "farmd/control/install/units/farmd.service"
     assert "KillMode=mixed" in unit.read_text().splitlines()
 
 

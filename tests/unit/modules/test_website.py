@@ -15,12 +15,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from farmd.checks.http import HttpCheck
-from farmd.checks.probe import CheckFailed
-from farmd.checks.tcp import TlsCheck, connect, hang_up
 from farmd.config.module.reader import parse_module
 from farmd.host import web_server
 from farmd.modules import website
+from farmd.modules.checks.http import HttpCheck
+from farmd.modules.checks.probe import CheckFailed
+from farmd.modules.checks.tcp import TlsCheck, connect, hang_up
 
 VIP = "127.0.0.100"
 NGINX = """

@@ -11,12 +11,12 @@ from unittest.mock import AsyncMock
 import pytest
 
 from farmd.base.errors import ConfigError
+from farmd.base.findings.catalogue.reach import ALLOW_FROM_UNFIT, BAD_CLIENT
 from farmd.config.module.extend import extended
 from farmd.config.module.reach import refuse_unfit_clients
 from farmd.config.module.reader import parse_module
 from farmd.config.module.template import load_template
 from farmd.config.module.writer import render_module
-from farmd.findings.catalogue.reach import ALLOW_FROM_UNFIT, BAD_CLIENT
 from farmd.host import datafolders, systemd
 from farmd.model.module_options import ReadyOptions
 from farmd.modules import catalogue, widening

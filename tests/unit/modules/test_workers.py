@@ -9,10 +9,10 @@ from unittest.mock import AsyncMock
 import pytest
 
 from farmd.base.errors import FarmError
-from farmd.checks.application import NamedPageCheck
 from farmd.host import cgroups, systemd
 from farmd.modules import retries, workers
 from farmd.modules.check_now import check_now
+from farmd.modules.checks.application import NamedPageCheck
 from farmd.modules.planned_restart import restart_unit
 from tests.support.modules.supervisor import Units, end, rest, supervisor_maker
 from tests.unit.waiting import until
@@ -28,7 +28,7 @@ class CountedUnits(Units):
     def __init__(self, monkeypatch):
         super().__init__(monkeypatch)
         monkeypatch.setattr(systemd, "restart", self.start)
-        monkeypatch.setattr("farmd.checks.kinds.application_needs", lambda _: {})
+        monkeypatch.setattr("farmd.modules.checks.kinds.application_needs", lambda _: {})
         monkeypatch.setattr(NamedPageCheck, "poll", AsyncMock(return_value="answers"))
         monkeypatch.setattr(workers, "_full_disk", lambda _: "")
         monkeypatch.setattr(retries, "MOST_REST_S", 0.02)

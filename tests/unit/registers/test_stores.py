@@ -19,8 +19,8 @@ from types import SimpleNamespace
 import pytest
 
 from farmd.base.errors import BadRequest, PeerError
+from farmd.base.findings.catalogue.registers import CREDENTIALS_MALFORMED, STORE_SILENT
 from farmd.config.store_url import check_place
-from farmd.findings.catalogue.registers import CREDENTIALS_MALFORMED, STORE_SILENT
 from farmd.registers import objects, web
 from farmd.registers.files import FolderStore
 from farmd.registers.objects import sign

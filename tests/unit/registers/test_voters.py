@@ -23,15 +23,15 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from farmd.base.errors import Refused, TimedOut
+from farmd.base.findings.catalogue.members import QUORUM_IS_THERE
+from farmd.base.findings.catalogue.registers import NO_MAJORITY_ANSWERS
 from farmd.base.net.rpc import Line
-from farmd.channel.keys import WITNESS, Keys, make
 from farmd.cluster.engine.config_store import ConfigStore
+from farmd.cluster.node_tls.keys import WITNESS, Keys, make
 from farmd.cluster.protocol.values.binary import voter_set_text
 from farmd.daemon.mirrors import registers
 from farmd.daemon.mirrors.registers import Registers
 from farmd.daemon.runtime import engine as supervisor
-from farmd.findings.catalogue.members import QUORUM_IS_THERE
-from farmd.findings.catalogue.registers import NO_MAJORITY_ANSWERS
 from farmd.host.launch import PlainProcesses
 from farmd.model.cluster.nodes import BootId, NodeId
 from farmd.model.cluster.view import Ballot, Voters, VoterSet, first_voter_set, voter_set_of_one

@@ -61,10 +61,10 @@ def test_the_table_names_nothing_that_is_gone(picker):
 
 
 def test_a_package_picks_its_own_tests_and_those_that_no_package_names(tmp_path):
-    picked = {"tests/lab/test_trace.py", "tests/unit/trace/test_any.py", "tests/lab/test_brand_new.py"}
-    write(tmp_path, dict.fromkeys([*picked, "tests/lab/test_sync.py", "tests/unit/sync/test_any.py"], ""))
+    picked = {"tests/lab/test_trace.py", "tests/unit/cluster/trace/test_any.py", "tests/lab/test_brand_new.py"}
+    write(tmp_path, dict.fromkeys([*picked, "tests/lab/test_sync.py", "tests/unit/files/shared_paths/test_any.py"], ""))
 
-    assert Picker(tmp_path).pick("farmd/trace/session.py").files == picked
+    assert Picker(tmp_path).pick("farmd/cluster/trace/session.py").files == picked
     assert Picker(tmp_path).pick("CHANGELOG.md").files == set()
 
 
@@ -115,11 +115,14 @@ def test_a_changed_file_runs_with_all_its_cases_and_one_that_a_package_picks_rot
     settings = "[pytest]\naddopts = -p tests.conftest\nmarkers = rotates\n"
     tests = {f"tests/lab/test_{name}.py": MATRIX for name in ("trace", "sync", "bgp")}
     commit(tmp_path, {"pytest.ini": settings, **tests})
-    write(tmp_path, {"farmd/trace/session.py": "", "tests/lab/test_sync.py": MATRIX + "\n"})
+    write(tmp_path, {"farmd/cluster/trace/session.py": "", "tests/lab/test_sync.py": MATRIX + "\n"})
     command = [sys.executable, "-P", "-m", "tests.long", "--changed"]
     environment = os.environ | {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONSAFEPATH": "1"}
 
     done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
 
-    assert "farmd/trace/session.py\n  -> the tests of farmd/trace: 1 files\n     lab/test_trace.py\n" in done.stdout
+    assert (
+        "farmd/cluster/trace/session.py\n  -> the tests of farmd/cluster/trace: 1 files\n     lab/test_trace.py\n"
+        in done.stdout
+    )
     assert done.stdout.endswith("4 passed, 0 failed\n"), done.stdout + done.stderr

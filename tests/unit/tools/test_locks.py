@@ -13,7 +13,7 @@ import yaml
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from farmd.install import layout
+from farmd.control.install import layout
 
 ROOT = Path(__file__).parents[3]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
@@ -73,7 +73,7 @@ def test_setup_keeps_to_the_lock_or_warns_at_each_run(tmp_path: Path, has_lock: 
         ".ci/setup": (ROOT / ".ci/setup").read_text().replace("\ninstall_packages\n", "\n"),  # Not apt.
         ".venv/bin/python": f"#!/bin/sh\n{pip}\n",
         "packaging/development.lock": "",
-        **dict.fromkeys(("pyproject.toml", "cext", "ebpf", "farmd/filter/farm.bpf.o"), ""),
+        **dict.fromkeys(("pyproject.toml", "cext", "ebpf", "farmd/cluster/filter/farm.bpf.o"), ""),
     }
     for name, text in files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)

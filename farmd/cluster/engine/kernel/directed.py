@@ -31,8 +31,8 @@ if TYPE_CHECKING:
     import socket
 
     from farmd.cluster.engine.settings.engine_config import EngineConfig
-    from farmd.filter.bitmaps import KernelBitmaps
-    from farmd.filter.routes import KernelRoutes
+    from farmd.cluster.filter.bitmaps import KernelBitmaps
+    from farmd.cluster.filter.routes import KernelRoutes
 
 _EVERY_S = 1.0
 _SEARCHING_EVERY_S = 0.2

@@ -26,7 +26,7 @@ from farmd.model.runtime.events import EventType
 
 if TYPE_CHECKING:
     from farmd.cluster.engine.kernel.replayer import Replayer
-    from farmd.filter.guard import KernelGuard
+    from farmd.cluster.filter.guard import KernelGuard
 
 _POLL_EVERY_S = 0.05
 _REST = 20

@@ -13,7 +13,7 @@ from farmd.model.cluster.buckets import ALL_BUCKETS
 from farmd.model.runtime.events import EventType
 
 if TYPE_CHECKING:
-    from farmd.filter.syns import KernelSyns
+    from farmd.cluster.filter.syns import KernelSyns
 
 _PORTION = 64
 """SYNs in one turn of the loop: 1 to 3 ms."""

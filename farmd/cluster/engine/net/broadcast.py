@@ -14,11 +14,11 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from ipaddress import ip_address
 
+from farmd.base.findings.catalogue.engine import FRAMES_DIVERTED
+from farmd.base.findings.finding import Finding
 from farmd.base.net.checksum import ip_packet
 from farmd.base.net.packet_socket import PacketSocket
 from farmd.cluster.protocol.values.commands import PeerStatus
-from farmd.findings.catalogue.engine import FRAMES_DIVERTED
-from farmd.findings.finding import Finding
 from farmd.host.net.routes import local_interface
 from farmd.model.cluster.nodes import MemberState, NodeId
 from farmd.model.network.rules import Address

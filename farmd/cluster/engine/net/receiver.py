@@ -18,18 +18,18 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from farmd.base.clock import boot_ns
-from farmd.cluster.engine.net.arrival_clock import ArrivalClock, ClockSteps
-from farmd.cluster.engine.net.transport import Arrival, SocketAddress, Transport
-from farmd.cluster.engine.net.wire import Channel, Dropped, DropReason, Opened, sender_of
-from farmd.cluster.protocol.values.commands import PeerStatus
-from farmd.findings.catalogue.engine import (
+from farmd.base.findings.catalogue.engine import (
     HEARTBEAT_FLOOD,
     HEARTBEAT_PORT_CLOSED,
     PEER_HAS_OTHER_KEY,
     PEER_MISNUMBERED,
     RESTORED_FROM_SNAPSHOT,
 )
-from farmd.findings.finding import Finding
+from farmd.base.findings.finding import Finding
+from farmd.cluster.engine.net.arrival_clock import ArrivalClock, ClockSteps
+from farmd.cluster.engine.net.transport import Arrival, SocketAddress, Transport
+from farmd.cluster.engine.net.wire import Channel, Dropped, DropReason, Opened, sender_of
+from farmd.cluster.protocol.values.commands import PeerStatus
 from farmd.model.cluster.nodes import SILENT, MemberState, NodeId
 
 _BATCH = 128

@@ -13,12 +13,12 @@ import secrets
 import select
 
 from farmd.base.clock import boot_ns
+from farmd.base.findings.catalogue.engine import UNNAMED_MEMBER_SERVES
 from farmd.cluster.engine.net.transport import Transport
 from farmd.cluster.engine.net.wire import Channel, Dropped
 from farmd.cluster.protocol.values.messages import heartbeat_in
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import TIMINGS, FarmConfig
-from farmd.findings.catalogue.engine import UNNAMED_MEMBER_SERVES
 from farmd.model.cluster.nodes import BootId, NodeId
 from farmd.model.cluster.view import VoterSet
 

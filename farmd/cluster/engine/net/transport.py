@@ -22,13 +22,13 @@ from typing import Any
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import KernelError, reason
+from farmd.base.findings.catalogue.engine import HEARTBEAT_SOCKET_FAILED
 from farmd.base.net.port_owner import bind_error
 from farmd.cluster.engine.net.broadcast import BroadcastFrames, Thefts
 from farmd.cluster.engine.net.segment import SegmentFrames
 from farmd.cluster.engine.net.source_filter import accept_numbered, accept_only, set_routine_apart
 from farmd.cluster.engine.settings.engine_config import Endpoints
 from farmd.config.farm.values import ClusterConfig
-from farmd.findings.catalogue.engine import HEARTBEAT_SOCKET_FAILED
 from farmd.model.cluster.nodes import NodeId
 
 _RECEIVE_BUFFER = 1 << 20

@@ -6,10 +6,10 @@ from __future__ import annotations
 import hashlib
 from dataclasses import replace
 
+from farmd.base.findings.catalogue.engine import FARM_RENAMED
 from farmd.config.farm.config_id import hashed_text
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.pair import refuse_fixed_changes
-from farmd.findings.catalogue.engine import FARM_RENAMED
 
 
 def fingerprint(config: FarmConfig) -> str:

@@ -221,7 +221,7 @@ class Macs:
 
 @dataclass(frozen=True, slots=True)
 class TrafficReports:
-    """The sender's reports on its clients (`farmd.balancing.reports`). Engines only pass them on between daemons."""
+    """The sender's reports on its clients (`balancing.reports`). Engines only pass them on between daemons."""
 
     packed: bytes
     wants_reply: bool = False

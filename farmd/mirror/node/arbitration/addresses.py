@@ -15,9 +15,9 @@ from dataclasses import replace
 from pathlib import Path
 
 from farmd.base.errors import ConfigError, FarmError, reason_and_file
+from farmd.base.findings.catalogue.agent import ARBITER_NOT_CHANGED
 from farmd.base.phrases import listed
 from farmd.config.mirror.reader import MirrorConfig, as_data, load
-from farmd.findings.catalogue.agent import ARBITER_NOT_CHANGED
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.arbitration import arbiters
 from farmd.mirror.protocol.acks import AckGate, AckMode

@@ -13,11 +13,11 @@ from typing import Protocol
 
 from farmd.base.errors import FarmError, reason
 from farmd.base.files.slots import read_slots, write_slots
+from farmd.base.findings.catalogue.agent import REGISTER_FILE_UNREADABLE, REGISTER_FILE_UNWRITABLE, REGISTER_UNREADABLE
 from farmd.base.places import DEFAULT_CONFIG
-from farmd.channel.keys import WITNESS, Keys
+from farmd.cluster.node_tls.keys import WITNESS, Keys
 from farmd.config.mirror.reader import MirrorConfig, parse_host_port, voter_places
 from farmd.config.store_url import CREDENTIALS
-from farmd.findings.catalogue.agent import REGISTER_FILE_UNREADABLE, REGISTER_FILE_UNWRITABLE, REGISTER_UNREADABLE
 from farmd.mirror.node.local.disk import NO_ROOM
 from farmd.mirror.protocol.commands import NoteMarks
 from farmd.model.cluster.nodes import NodeId

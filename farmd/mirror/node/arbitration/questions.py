@@ -6,8 +6,8 @@ from __future__ import annotations
 import asyncio
 
 from farmd.base.errors import FarmError, reason, reason_and_file
-from farmd.findings.catalogue.agent import ARBITER_FAILED, ARBITER_UNREACHABLE, PROMOTION_AWAITS_ARBITER
-from farmd.findings.finding import Finding
+from farmd.base.findings.catalogue.agent import ARBITER_FAILED, ARBITER_UNREACHABLE, PROMOTION_AWAITS_ARBITER
+from farmd.base.findings.finding import Finding
 from farmd.mirror.node.arbitration.arbiters import Arbiter
 from farmd.mirror.node.context import AgentContext
 from farmd.mirror.node.peer_messages import TakesOver

@@ -21,9 +21,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.errors import FarmError, reason_and_file
-from farmd.base.tasks import Tasks
-from farmd.config.mirror.reader import MirrorConfig
-from farmd.findings.catalogue.agent import (
+from farmd.base.findings.catalogue.agent import (
     MODULE_REPLICA_MAY_BE_STALE,
     PEER_DOES_NOT_SAY,
     PEER_LACKS_ARBITER,
@@ -33,6 +31,9 @@ from farmd.findings.catalogue.agent import (
     REPLICA_IS_EMPTY,
     REPLICA_MAY_BE_STALE,
 )
+from farmd.base.tasks import Tasks
+from farmd.config.mirror.reader import MirrorConfig
+from farmd.files.copying.native import excludes
 from farmd.mirror.datapath.guard_mounts import backing
 from farmd.mirror.node.arbitration.arbiters import Arbiter, OperatorArbiter
 from farmd.mirror.node.arbitration.former_arbiters import FormerArbiters
@@ -45,7 +46,6 @@ from farmd.mirror.protocol.requests import Accept
 from farmd.mirror.protocol.state import MirrorPhase
 from farmd.model.mirror.arbiter import Register
 from farmd.model.mirror.generation import BLANK
-from farmd.trees.native import excludes
 
 _READ_S = 5.0
 """A reading that takes longer counts as failed, as on a shared disk that hangs."""

@@ -18,10 +18,10 @@ from pathlib import Path
 
 from farmd.base.clock import boot_ns
 from farmd.config.mirror.reader import MirrorConfig
+from farmd.files.copying.walk import walk
 from farmd.mirror.datapath import guard_mounts
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.replica_state import MUST_COMPARE_ALL
-from farmd.trees.walk import walk
 
 _STOPPED_AT = "stopped-at"
 """This flag is set from an agent's orderly stop to the next start. Its detail is the time of the stop, in ns."""

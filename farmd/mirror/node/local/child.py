@@ -14,11 +14,11 @@ from collections.abc import Callable
 from typing import Any
 
 from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, TimedOut, reason
+from farmd.base.findings.catalogue.replica import DATA_PATH_FAILED, DATA_PATH_NOT_STARTED, SEE_LOG
+from farmd.base.findings.finding import reworded
 from farmd.base.net.rpc import Line
 from farmd.base.net.rpc_format import Message
 from farmd.base.waiting import is_set_within
-from farmd.findings.catalogue.replica import DATA_PATH_FAILED, DATA_PATH_NOT_STARTED, SEE_LOG
-from farmd.findings.finding import reworded
 from farmd.mirror.datapath.confine import start_in_pid_namespace
 from farmd.mirror.node.local.deadlock import DeadlockMonitor
 from farmd.mirror.node.local.worker_calls import WorkerGone

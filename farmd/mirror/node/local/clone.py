@@ -27,14 +27,14 @@ from farmd.base import libc
 from farmd.base.files import btrfs
 from farmd.base.files.durable import write_all
 from farmd.base.files.handles import OpenFd, scoped
+from farmd.base.findings.catalogue.replica import CLONE_DISK_FULL, NO_ROOM_FOR_CLONE
 from farmd.base.phrases import in_bytes
 from farmd.config.mirror.reader import IMAGE_FILE
-from farmd.findings.catalogue.replica import CLONE_DISK_FULL, NO_ROOM_FOR_CLONE
+from farmd.files.copying import attributes
+from farmd.files.copying.beneath import SuppressGone, open_below, open_regular, remove_tree
+from farmd.files.copying.native import PIECE_BYTES, PIECES, excludes
+from farmd.files.copying.reflinks import FICLONE, mkdir_and_test_sharing
 from farmd.mirror.activitylog.ranges import Range, split_data_and_holes
-from farmd.trees import attributes
-from farmd.trees.beneath import SuppressGone, open_below, open_regular, remove_tree
-from farmd.trees.native import PIECE_BYTES, PIECES, excludes
-from farmd.trees.reflinks import FICLONE, mkdir_and_test_sharing
 
 _BLOCK_BYTES = 1 << 20
 _YOUNG_NS = 50_000_000

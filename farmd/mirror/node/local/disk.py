@@ -16,8 +16,8 @@ from farmd.base.files import btrfs
 from farmd.base.files.durable import write_all
 from farmd.base.files.mount_table import MountEntry, MountTable
 from farmd.base.files.slots import reserve
+from farmd.base.findings.catalogue.replica import PROMOTION_UNWRITABLE, RECORD_DAMAGED, UNWRITABLE_BESIDE_PRIMARY
 from farmd.config.mirror.reader import MirrorConfig
-from farmd.findings.catalogue.replica import PROMOTION_UNWRITABLE, RECORD_DAMAGED, UNWRITABLE_BESIDE_PRIMARY
 from farmd.mirror.datapath.guard_mounts import backing
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.protocol.events import DiskSpace, LocalFailure

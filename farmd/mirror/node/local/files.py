@@ -7,7 +7,7 @@ import time
 from pathlib import Path
 
 from farmd.base.clock import boot_id, boot_ns
-from farmd.channel.keys import Keys
+from farmd.cluster.node_tls.keys import Keys
 from farmd.config.mirror.reader import MirrorConfig, save_started_config
 from farmd.mirror.datapath import directories, directory_identity, guard_mounts
 from farmd.mirror.datapath.flag_file import FlagFile

@@ -18,6 +18,7 @@ from pathlib import Path
 
 from farmd.base.errors import writing
 from farmd.base.files.durable import sync_folder
+from farmd.files.copying.beneath import file_systems, sync_each
 from farmd.mirror.activitylog.extents import Bitmap
 from farmd.mirror.activitylog.inode_paths import hides_unreadable
 from farmd.mirror.activitylog.journal import JournalDamaged
@@ -27,7 +28,6 @@ from farmd.mirror.datapath.guard_mounts import BYPASSED
 from farmd.mirror.datapath.replica_state import MUST_COMPARE_ALL, UNTRUSTED, VERIFY_FINDING
 from farmd.mirror.resync.frames import MAX_META, Meta
 from farmd.mirror.resync.log_resync import differences_by_path
-from farmd.trees.beneath import file_systems, sync_each
 
 FILE = "journal"
 

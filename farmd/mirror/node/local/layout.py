@@ -18,9 +18,10 @@ from pathlib import Path
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.durable import replace_file, sync_folder
 from farmd.base.files.handles import scoped
+from farmd.base.findings.catalogue.mirror_changes import DIRECTORY_IS_ANOTHER
 from farmd.config.mirror.reader import FILE, NEXT, NEXT_REFUSED, STARTED_WITH, MirrorConfig, load, overlap_error, parse
 from farmd.config.toml_text import read_text
-from farmd.findings.catalogue.mirror_changes import DIRECTORY_IS_ANOTHER
+from farmd.files.copying.beneath import remove_private
 from farmd.mirror.datapath import directories, directory_identity, guard_mounts
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.image import Image
@@ -28,7 +29,6 @@ from farmd.mirror.datapath.replica_state import SNAPSHOT, beside, read_record
 from farmd.mirror.datapath.snapshot_files import FILES
 from farmd.mirror.node.local.journal import NodeJournal
 from farmd.mirror.node.local.own_files import OwnFiles
-from farmd.trees.beneath import remove_private
 
 
 def take_next_layout(folder: Path) -> None:

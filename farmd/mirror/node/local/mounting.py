@@ -19,11 +19,12 @@ from typing import Any
 
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.handles import scoped
+from farmd.base.findings.catalogue.replica import RESYNC_ENDED
+from farmd.base.findings.catalogue.resync import CHANGED_FILE_UNREADABLE, PATH_TOO_LONG, MustCompareAll
 from farmd.base.net.rpc_format import Message
-from farmd.channel.keys import Keys
-from farmd.channel.tls import secured
-from farmd.findings.catalogue.replica import RESYNC_ENDED
-from farmd.findings.catalogue.resync import CHANGED_FILE_UNREADABLE, PATH_TOO_LONG, MustCompareAll
+from farmd.cluster.node_tls.keys import Keys
+from farmd.cluster.node_tls.tls import secured
+from farmd.files.copying.native import excludes
 from farmd.mirror.activitylog.inode_paths import hides_unreadable, names_of
 from farmd.mirror.activitylog.log_manager import LogManager
 from farmd.mirror.datapath.filesystem import DataEvent, MirrorFileSystem, MountSettings, Tls
@@ -31,7 +32,6 @@ from farmd.mirror.node.local import worker_calls as calls
 from farmd.mirror.node.local.background import Background
 from farmd.mirror.resync.frames import FrameSocket
 from farmd.mirror.resync.log_resync import LogResync, LogResyncResult
-from farmd.trees.native import excludes
 
 
 class Mounting:

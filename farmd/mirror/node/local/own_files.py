@@ -25,21 +25,21 @@ from farmd.base import programs
 from farmd.base.errors import reason_and_file
 from farmd.base.files.handles import scoped
 from farmd.base.files.links import open_folder, private_folder
+from farmd.base.findings.catalogue.resync import OWN_FILES_IN_THE_WAY
+from farmd.base.findings.finding import Finding
 from farmd.base.phrases import in_bytes
 from farmd.base.waiting import in_loose_thread
 from farmd.config.mirror.reader import IMAGE_FILE, Directory, MirrorConfig
-from farmd.findings.catalogue.resync import OWN_FILES_IN_THE_WAY
-from farmd.findings.finding import Finding
+from farmd.files.copying.attributes import give_owner_and_mode
+from farmd.files.copying.beneath import remove_private, sync_file_system
+from farmd.files.copying.native import excludes
+from farmd.files.copying.reflinks import mkdir_and_test_sharing
+from farmd.files.copying.walk import walk
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.guard_mounts import backing
 from farmd.mirror.datapath.kernel_mounts import without_links
 from farmd.mirror.datapath.replica_state import beside
 from farmd.mirror.protocol.record import MirrorRecord
-from farmd.trees.attributes import give_owner_and_mode
-from farmd.trees.beneath import remove_private, sync_file_system
-from farmd.trees.native import excludes
-from farmd.trees.reflinks import mkdir_and_test_sharing
-from farmd.trees.walk import walk
 
 _SET_ASIDE, _UNFINISHED, _FILES = "set-aside", "setting-aside", "farmd-files"
 _ALL = 0

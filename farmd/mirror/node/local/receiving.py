@@ -19,10 +19,14 @@ from typing import Any
 
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.handles import scoped
+from farmd.base.findings.catalogue.resync import OtherEndFailed
 from farmd.base.net.rpc_format import Message
-from farmd.channel.keys import Keys
-from farmd.channel.tls import secured
-from farmd.findings.catalogue.resync import OtherEndFailed
+from farmd.cluster.node_tls.keys import Keys
+from farmd.cluster.node_tls.tls import secured
+from farmd.files.copying.beneath import open_below, open_folder_by_handle
+from farmd.files.copying.checksum import Options
+from farmd.files.copying.native import pause_received, written_pieces
+from farmd.files.copying.undo.keeper import Keeper
 from farmd.mirror.datapath.confine import confine
 from farmd.mirror.datapath.filesystem import Tls, receive
 from farmd.mirror.node.local import worker_calls as calls
@@ -31,10 +35,6 @@ from farmd.mirror.resync.checksum_pass import ChecksumPass, in_parts
 from farmd.mirror.resync.deferred import reserve_descriptors
 from farmd.mirror.resync.frames import FrameSocket
 from farmd.mirror.resync.log_target import LogResyncTarget
-from farmd.trees.beneath import open_below, open_folder_by_handle
-from farmd.trees.checksum import Options
-from farmd.trees.native import pause_received, written_pieces
-from farmd.trees.undo.keeper import Keeper
 
 _PROGRESS_S = 0.5
 """Seconds between two events `progress`."""

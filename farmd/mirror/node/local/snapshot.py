@@ -23,12 +23,15 @@ from farmd.base.clock import utc_of_s
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.durable import replace_file, sync_folder
 from farmd.base.files.handles import scoped, through
+from farmd.base.findings.catalogue.agent import NOT_RECEIVING
+from farmd.base.findings.catalogue.replica import SNAPSHOT_GONE, SNAPSHOT_UNREADABLE
+from farmd.base.findings.catalogue.resync import UNDO_LOG_LACKS_ROOM, UNDO_LOG_UNUSABLE
+from farmd.base.findings.finding import Finding
 from farmd.base.phrases import in_bytes
 from farmd.config.mirror.reader import MirrorConfig
-from farmd.findings.catalogue.agent import NOT_RECEIVING
-from farmd.findings.catalogue.replica import SNAPSHOT_GONE, SNAPSHOT_UNREADABLE
-from farmd.findings.catalogue.resync import UNDO_LOG_LACKS_ROOM, UNDO_LOG_UNUSABLE
-from farmd.findings.finding import Finding
+from farmd.files.copying.beneath import handle_of, part_of
+from farmd.files.copying.undo.file import reserve_bytes, room_bytes
+from farmd.files.copying.walk import walk
 from farmd.mirror.datapath.guard_mounts import backing
 from farmd.mirror.datapath.replica_state import BEFORE, read_record
 from farmd.mirror.datapath.snapshot_files import SnapshotFiles
@@ -38,9 +41,6 @@ from farmd.mirror.node.local.disk import NO_ROOM
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.model.mirror.agent_status import AgentSnapshot
 from farmd.model.mirror.generation import Generation
-from farmd.trees.beneath import handle_of, part_of
-from farmd.trees.undo.file import reserve_bytes, room_bytes
-from farmd.trees.walk import walk
 
 _WAIT_S = 2.0
 """Seconds that the agent's main loop waits at most for a snapshot. If the snapshot takes longer, this node refuses

@@ -13,10 +13,10 @@ from typing import Annotated
 from farmd.base.net.codec import FLAT, ROW, SPARSE, WireName
 from farmd.base.net.declared import Declared, DeclaredCall, Reply
 from farmd.base.net.rpc_format import Message
+from farmd.files.copying.checksum import Difference, PassMode, Reads
 from farmd.mirror.datapath.filesystem import MountSettings
 from farmd.mirror.protocol.acks import AckMode
 from farmd.mirror.resync.log_resync import LogResyncResult
-from farmd.trees.checksum import Difference, PassMode, Reads
 
 TlsFiles = Annotated[dict[str, str] | None, SPARSE]
 """See `Keys.for_data_path`. None: the mirror has no keys."""

@@ -12,8 +12,9 @@ from typing import Any
 
 from farmd.base.envelope import error_data
 from farmd.base.errors import FarmError, TimedOut, reason_and_file
+from farmd.base.findings.catalogue.agent import COMPARISON_RUNNING, PEER_NOT_CONNECTED, VERIFY_INCONCLUSIVE
 from farmd.base.tasks import Tasks
-from farmd.findings.catalogue.agent import COMPARISON_RUNNING, PEER_NOT_CONNECTED, VERIFY_INCONCLUSIVE
+from farmd.files.copying.checksum import Difference, DifferenceKind, PassMode, Reads
 from farmd.mirror.node.replication.primary import PrimarySide
 from farmd.mirror.node.replication.resync import (
     NOT_COMPARED,
@@ -30,7 +31,6 @@ from farmd.mirror.protocol.requests import MirrorRequest, ResyncRequest, VerifyR
 from farmd.mirror.resync import gentle
 from farmd.mirror.resync.frames import WRITE_LESS
 from farmd.mirror.resync.recheck import is_unchanged_since, paths_to_recheck
-from farmd.trees.checksum import Difference, DifferenceKind, PassMode, Reads
 
 _NAMES_SHOWN = 500
 _RECHECK_TRIES = 3

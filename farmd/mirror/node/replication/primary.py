@@ -15,12 +15,12 @@ from pathlib import Path
 
 from farmd.base.errors import FarmError, KernelError, Refused, reason_and_file
 from farmd.base.files.handles import through
+from farmd.base.findings.catalogue.agent import NOT_MOUNTED, UNMOUNTED
+from farmd.base.findings.catalogue.replica import DATA_PATH_WORK_FAILED
+from farmd.base.findings.catalogue.resync import LOG_RESYNC_GIVEN_UP
 from farmd.base.net.declared import Reply
 from farmd.base.net.rpc_format import Message
 from farmd.config.mirror.reader import MirrorConfig
-from farmd.findings.catalogue.agent import NOT_MOUNTED, UNMOUNTED
-from farmd.findings.catalogue.replica import DATA_PATH_WORK_FAILED
-from farmd.findings.catalogue.resync import LOG_RESYNC_GIVEN_UP
 from farmd.mirror.connection.agent_calls import StreamWrites
 from farmd.mirror.connection.peer import MirrorPeer
 from farmd.mirror.datapath import directories, guard_mounts

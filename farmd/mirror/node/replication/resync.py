@@ -23,11 +23,13 @@ from typing import Any
 
 from farmd.base.errors import FarmError, PeerError
 from farmd.base.files.handles import through
+from farmd.base.findings.catalogue.agent import PEER_FAILED, RESYNC_INCOMPLETE, RESYNC_TIMED_OUT
+from farmd.base.findings.catalogue.resync import SOURCE_UNREADABLE, VERIFY_FOUND_TOO_MUCH, MustCompareAll
 from farmd.base.phrases import counted
-from farmd.channel.keys import Keys, node_name
+from farmd.cluster.node_tls.keys import Keys, node_name
 from farmd.config.mirror.reader import MirrorConfig
-from farmd.findings.catalogue.agent import PEER_FAILED, RESYNC_INCOMPLETE, RESYNC_TIMED_OUT
-from farmd.findings.catalogue.resync import SOURCE_UNREADABLE, VERIFY_FOUND_TOO_MUCH, MustCompareAll
+from farmd.files.copying.beneath import DISK_ERRORS
+from farmd.files.copying.checksum import Difference, DifferenceKind, Options, PassMode, PassProgress, Reads
 from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
 from farmd.mirror.node import peer_messages as messages
 from farmd.mirror.node.local.disk import NO_ROOM, names_errno
@@ -36,8 +38,6 @@ from farmd.mirror.node.replication.last_verify import LastVerify
 from farmd.mirror.node.replication.primary import PrimarySide
 from farmd.mirror.resync.checksum_pass import ChecksumPass, in_parts
 from farmd.mirror.resync.frames import WRITE_LESS
-from farmd.trees.beneath import DISK_ERRORS
-from farmd.trees.checksum import Difference, DifferenceKind, Options, PassMode, PassProgress, Reads
 
 _log = logging.getLogger(__name__)
 _MOST_FREEZE_FACTOR = 8

@@ -16,11 +16,12 @@ from pathlib import Path
 
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.handles import path_of, scoped, through
+from farmd.base.findings.catalogue.agent import CLONE_NOT_IN_SYNC, NOT_RECEIVING
 from farmd.base.net.rpc_format import Message
 from farmd.base.tasks import Tasks
-from farmd.channel.keys import node_name
+from farmd.cluster.node_tls.keys import node_name
 from farmd.config.mirror.reader import MirrorConfig
-from farmd.findings.catalogue.agent import CLONE_NOT_IN_SYNC, NOT_RECEIVING
+from farmd.files.copying.checksum import PassMode, PassProgress, Reads
 from farmd.mirror.connection.agent_calls import StreamWrites
 from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
 from farmd.mirror.datapath.confine import pipe_to_log
@@ -31,7 +32,6 @@ from farmd.mirror.node.local.disk import NO_ROOM, names_errno
 from farmd.mirror.node.local.files import AgentFiles
 from farmd.mirror.node.local.journal import NodeJournal, as_memory_file
 from farmd.mirror.node.local.snapshot import ReplicaSnapshot
-from farmd.trees.checksum import PassMode, PassProgress, Reads
 
 _log = logging.getLogger(__name__)
 _MOST_WAITING = 16

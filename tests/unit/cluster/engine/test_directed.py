@@ -18,13 +18,13 @@ from farmd.base.net.rpc import Line
 from farmd.cluster.engine.kernel import announcer, directed
 from farmd.cluster.engine.kernel.announcer import Announcer, Whereabouts
 from farmd.cluster.engine.kernel.directed import Directed
+from farmd.cluster.filter.routes import KernelRoutes
 from farmd.cluster.protocol.core import Node
 from farmd.cluster.protocol.serving import start_of
 from farmd.cluster.protocol.values.binary import WireError
 from farmd.cluster.protocol.values.commands import Announce, WriteRoutes
 from farmd.cluster.protocol.values.messages import ClusterMessage, Macs, Promise, Propose, Start, decode, encode
 from farmd.daemon.runtime.engine import EngineSupervisor
-from farmd.filter.routes import KernelRoutes
 from farmd.host.launch import PlainProcesses
 from farmd.model.cluster.buckets import ALL_BUCKETS, BUCKETS, NO_OWNERS, NOBODY
 from farmd.model.cluster.nodes import NodeId

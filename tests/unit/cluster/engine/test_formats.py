@@ -11,6 +11,8 @@ import json
 from dataclasses import replace
 from ipaddress import ip_address
 
+from farmd.base.findings.catalogue.engine import NO_REAL_TIME
+from farmd.base.findings.catalogue.network import ENGINE_WARNING
 from farmd.base.net.codec import from_json, to_json
 from farmd.cluster.engine.report import EngineReport, PeerReport
 from farmd.cluster.protocol.values.binary import read_voter_set, voter_set_text
@@ -31,8 +33,6 @@ from farmd.cluster.protocol.values.messages import (
     encode,
 )
 from farmd.cluster.protocol.values.requests import Drain, RequestId
-from farmd.findings.catalogue.engine import NO_REAL_TIME
-from farmd.findings.catalogue.network import ENGINE_WARNING
 from farmd.model.cluster.bitmaps import Bitmaps
 from farmd.model.cluster.buckets import BUCKETS
 from farmd.model.cluster.nodes import MAX_NODES, BootId, MemberState

@@ -20,12 +20,12 @@ from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
 from farmd.cluster.engine.late_undo import LATE_NS, should_step_aside
 from farmd.cluster.engine.unattended import Unattended
 from farmd.cluster.protocol.values.commands import NodeStatus
+from farmd.control.revisions import folder
 from farmd.daemon.policy.status import LocalFacts, farm_status
 from farmd.daemon.runtime.configs import ConfigUndo, LocalConfigs
 from farmd.model.cluster.nodes import MemberState
 from farmd.model.cluster.unavailability import Unavailability
 from farmd.model.cluster.view import ConfigId, View, weights_table
-from farmd.revisions import folder
 from tests.support.daemon.coordinator import Cluster, api_of, fill_disk
 from tests.unit import farms
 

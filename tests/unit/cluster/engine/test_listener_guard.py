@@ -15,9 +15,9 @@ import pytest
 
 from farmd.cluster.engine.kernel import listener_guard
 from farmd.cluster.engine.kernel.listener_guard import ListenerGuard
+from farmd.cluster.filter.guard import KernelGuard
 from farmd.cluster.protocol.values.commands import Event, GuardClients
 from farmd.daemon.network.listeners import ListenerMemory
-from farmd.filter.guard import KernelGuard
 from farmd.host.net.listeners import Listener
 from farmd.model.cluster.unavailability import Unavailability
 from farmd.model.network.rules import Affinity, Protocol, Rule

@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 
 from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue.engine import RESTORED_FROM_SNAPSHOT
 from farmd.base.net.codec import from_json
 from farmd.base.net.rpc import Line, LineServer
 from farmd.cluster.engine import process as engine_room
@@ -26,7 +27,6 @@ from farmd.cluster.protocol.core import Node
 from farmd.cluster.protocol.values.messages import Fetch
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import Member
-from farmd.findings.catalogue.engine import RESTORED_FROM_SNAPSHOT
 from farmd.model.cluster.bitmaps import CLOSED
 from farmd.model.cluster.nodes import BootId, NodeId, Role
 from tests.raising import raises_kind

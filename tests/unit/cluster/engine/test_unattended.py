@@ -16,6 +16,7 @@ from unittest.mock import MagicMock, Mock
 import pytest
 
 from farmd.base.clock import boot_ns
+from farmd.base.findings.catalogue.traffic import FILTER_LOST
 from farmd.cluster.engine import process as engine_room
 from farmd.cluster.engine import unattended
 from farmd.cluster.engine.config_store import EngineStart
@@ -23,12 +24,11 @@ from farmd.cluster.engine.filter_controls import FilterControls
 from farmd.cluster.engine.kernel.announcer import Whereabouts
 from farmd.cluster.engine.net.transport import Transport
 from farmd.cluster.engine.process import Engine
+from farmd.cluster.filter import waiting
 from farmd.cluster.protocol.values.commands import NodeStatus
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.policy.traffic import traffic_findings
-from farmd.filter import waiting
-from farmd.findings.catalogue.traffic import FILTER_LOST
 from farmd.host.net.routes import KernelWay
 from farmd.model.cluster.nodes import MemberState, NodeId
 from farmd.model.cluster.unavailability import Unavailability

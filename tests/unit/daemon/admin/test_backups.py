@@ -11,15 +11,15 @@ from unittest.mock import Mock
 import pytest
 
 from farmd.base.errors import ConfigError, FarmError
+from farmd.base.findings.catalogue.trials import TRIAL_GAVE_WAY
 from farmd.base.net.codec import from_json
 from farmd.config.module.reader import parse_module
 from farmd.config.module.values import BackupSettings
 from farmd.config.module.writer import render_module
 from farmd.daemon.modules import backups
 from farmd.daemon.modules.status import module_findings
-from farmd.findings.catalogue.trials import TRIAL_GAVE_WAY
+from farmd.mirror.sandbox.job import BACKUP_RESULT, BackupOutcome
 from farmd.modules.backup_record import BackupRecord
-from farmd.sandbox.job import BACKUP_RESULT, BackupOutcome
 
 MODULE = 'mode = "mirror"\nnodes = ["node1", "node2"]\ndirectories = ["/srv/db"]\nservices = ["db"]\n[backup]\n'
 HOUR_S = 3600

@@ -18,8 +18,8 @@ from farmd.daemon.admin import drills
 from farmd.daemon.admin.drills import Drills
 from farmd.daemon.api import server
 from farmd.model.runtime.callers import ANONYMOUS, Caller
-from tests.unit.console.browsing import send
 from tests.unit.fake_farmd import FakeFarmd
+from tests.unit.interfaces.console.browsing import send
 from tests.unit.waiting import in_background
 
 PAUSE_MS = 250

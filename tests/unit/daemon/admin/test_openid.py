@@ -12,14 +12,14 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-from farmd.access import accounts, openid, owners
-from farmd.access.authenticator import Authenticator
 from farmd.base.errors import ConfigError, NotFound, NotPermitted
+from farmd.control.access import accounts, openid, owners
+from farmd.control.access.authenticator import Authenticator
 from farmd.daemon.admin.openid import OpenIdRoutes
 from farmd.daemon.runtime.merged_list import ListBody
 from farmd.model.runtime.callers import AccessRole
 from tests.support.web.openid import provider, token
-from tests.unit.console.browsing import Site
+from tests.unit.interfaces.console.browsing import Site
 
 
 async def test_who_is_in_the_list_signs_in_with_the_companys_account(

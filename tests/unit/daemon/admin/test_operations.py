@@ -12,36 +12,36 @@ from types import SimpleNamespace
 import pytest
 
 from farmd.base.errors import BadRequest, FarmError, PeerError
-from farmd.base.net.codec import to_json
-from farmd.client import Client, read_answer
-from farmd.daemon.admin import operations
-from farmd.daemon.admin.console_jobs import ConsoleJobRoutes
-from farmd.daemon.admin.operations import Operations
-from farmd.daemon.api import server as api
-from farmd.findings.catalogue.consent import CONSENT_NEEDED, PLAN_STALE, RISK_NOT_ACCEPTED
-from farmd.findings.catalogue.operations import UPGRADE_UNHEALTHY
-from farmd.findings.catalogue.rolling import ROLL_BUSY
-from farmd.findings.catalogue.runner import (
+from farmd.base.findings.catalogue.consent import CONSENT_NEEDED, PLAN_STALE, RISK_NOT_ACCEPTED
+from farmd.base.findings.catalogue.operations import UPGRADE_UNHEALTHY
+from farmd.base.findings.catalogue.rolling import ROLL_BUSY
+from farmd.base.findings.catalogue.runner import (
     BAD_OPERATION,
     NO_OPERATION,
     OPERATION_DIED,
     OPERATION_LOST_PLACE,
     OPERATION_UNCLEAR,
 )
+from farmd.base.net.codec import to_json
+from farmd.client import Client, read_answer
+from farmd.control.operations import clock, follower
+from farmd.control.operations.book import line_text
+from farmd.control.operations.clients import Clients
+from farmd.control.operations.kinds import load_kind
+from farmd.control.operations.progress import Progress, done
+from farmd.control.operations.record import as_line, steps_file
+from farmd.daemon.admin import operations
+from farmd.daemon.admin.console_jobs import ConsoleJobRoutes
+from farmd.daemon.admin.operations import Operations
+from farmd.daemon.api import server as api
 from farmd.model.changes import plan_path
 from farmd.model.operations import STEP_S, OperationPhase
 from farmd.model.plans import ChangePlan, Consent, Needs, Risk
 from farmd.model.rolling import ModuleRollOrder
 from farmd.model.runtime.callers import AccessRole, Caller
-from farmd.operations import clock, follower
-from farmd.operations.book import line_text
-from farmd.operations.clients import Clients
-from farmd.operations.kinds import load_kind
-from farmd.operations.progress import Progress, done
-from farmd.operations.record import as_line, steps_file
 from tests.raising import raises_kind
-from tests.unit.console.browsing import send
 from tests.unit.fake_farmd import FakeFarmd
+from tests.unit.interfaces.console.browsing import send
 
 MEMBERS = [SimpleNamespace(name=name, id=number) for number, name in enumerate("abc")]
 DEPLOY = {"kind": "deploy", "order": {}}

@@ -11,19 +11,19 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from farmd.base.clock import utc_text
+from farmd.base.findings.catalogue import patching as found
 from farmd.client import read_answer
+from farmd.control.operations import patch
 from farmd.daemon.admin.operations import Operations
 from farmd.daemon.admin.patching import Patching
 from farmd.daemon.api import server as api
-from farmd.findings.catalogue import patching as found
 from farmd.host import processes
 from farmd.host.launch import PlainProcesses
 from farmd.model.plans import ChangePlan
 from farmd.model.runtime.callers import AccessRole
-from farmd.operations import patch
 from tests.raising import raises_kind
-from tests.unit.console.browsing import send
 from tests.unit.fake_farmd import FakeFarmd
+from tests.unit.interfaces.console.browsing import send
 from tests.unit.waiting import until
 
 

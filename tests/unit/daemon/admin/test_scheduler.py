@@ -14,17 +14,17 @@ from typing import Any
 
 import pytest
 
-from farmd.access import accounts
-from farmd.access.accounts import Account
 from farmd.base.errors import FarmError, Refused
 from farmd.client import read_answer
+from farmd.control.access import accounts
+from farmd.control.access.accounts import Account
 from farmd.daemon.admin.scheduler import Scheduler
 from farmd.daemon.runtime.change_route import ChangeRoute
 from farmd.model.changes import CHANGES, KnownChange
 from farmd.model.plans import Needs, Risk
 from farmd.model.runtime.callers import AccessRole, Caller
-from tests.unit.console.browsing import Site, hidden_fields, marked, tags, words
-from tests.unit.console.polishing import Polisher
+from tests.unit.interfaces.console.browsing import Site, hidden_fields, marked, tags, words
+from tests.unit.interfaces.console.polishing import Polisher
 
 CALL = {"method": "POST", "path": "/v1/members/node2/drain", "body": {}}
 

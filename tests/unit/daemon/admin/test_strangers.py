@@ -25,13 +25,14 @@ from starlette.responses import Response
 from starlette.routing import Route
 from starlette.types import Message
 
-from farmd.access import accounts, authenticator, passes, secrets
-from farmd.access.authenticator import Authenticator
-from farmd.access.tries import FREE, REPORT_S, LoginTries
 from farmd.base.errors import NotPermitted
+from farmd.base.findings.catalogue.accounts import USERS_UNREADABLE
 from farmd.base.net.httpd import ClientLimits, HttpServer, listening_at
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import Delivery
+from farmd.control.access import accounts, authenticator, passes, secrets
+from farmd.control.access.authenticator import Authenticator
+from farmd.control.access.tries import FREE, REPORT_S, LoginTries
 from farmd.daemon.admin import sessions
 from farmd.daemon.admin.sessions import Sessions
 from farmd.daemon.api import server as api
@@ -41,14 +42,13 @@ from farmd.daemon.modules import routes
 from farmd.daemon.runtime.change_route import Prepared
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
-from farmd.findings.catalogue.accounts import USERS_UNREADABLE
 from farmd.mirror.connection.agent_calls import VerbOptions
 from farmd.model.runtime.callers import AccessRole, Caller
 from tests.raising import raises_kind
 from tests.support.web.access import farm_web
 from tests.unit import farms
-from tests.unit.console.browsing import send
 from tests.unit.fake_farmd import FakeFarmd
+from tests.unit.interfaces.console.browsing import send
 
 
 def tell(kind: str, text: str, data: Mapping[str, Any] | None = None) -> None:

@@ -13,14 +13,14 @@ from typing import Any, cast
 import pytest
 
 from farmd.base.errors import FarmError
-from farmd.cli.main import run
 from farmd.client import Answer
 from farmd.daemon.admin import support
 from farmd.daemon.admin.support import SupportRoutes
 from farmd.daemon.api.server import build
 from farmd.daemon.runtime.peers import ClusterNodes
-from tests.unit.console.browsing import OURS, Site, send
+from farmd.interfaces.cli.main import run
 from tests.unit.fake_farmd import FakeFarmd, serving
+from tests.unit.interfaces.console.browsing import OURS, Site, send
 
 
 @pytest.fixture(autouse=True)

@@ -19,8 +19,8 @@ from farmd.model.answers import Operation
 from farmd.modules.as_client import vip_check
 from farmd.modules.machine import ModuleState, Readiness
 from tests.unit import farms
-from tests.unit.console.browsing import send
 from tests.unit.fake_farmd import FakeFarmd
+from tests.unit.interfaces.console.browsing import send
 
 VIP, PATH, STEP_S = "127.0.0.1", "/v1/drills/db/swap", 0.15
 DATABASE = ModuleConfig(

@@ -19,6 +19,9 @@ import pytest
 
 from farmd.base.clock import seconds_until
 from farmd.base.errors import ConfigError, Refused
+from farmd.base.findings.catalogue.module_commands import NOT_A_STANDBY, STANDBY_TEST_RUNNING
+from farmd.base.findings.catalogue.replica import CLONE_DISK_FULL, NO_ROOM_FOR_CLONE
+from farmd.base.findings.catalogue.trials import DRILL_NOT_ISOLATED, NO_STANDBY_TEST, TRIAL_GAVE_WAY
 from farmd.base.net.rpc_format import answer_line
 from farmd.base.privacy import private
 from farmd.config.mirror.reader import IMAGE_FILE, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED
@@ -26,14 +29,11 @@ from farmd.config.module.reader import parse_module
 from farmd.daemon.modules import trial
 from farmd.daemon.modules.status import module_findings
 from farmd.daemon.modules.trial import StandbyTrial
-from farmd.findings.catalogue.module_commands import NOT_A_STANDBY, STANDBY_TEST_RUNNING
-from farmd.findings.catalogue.replica import CLONE_DISK_FULL, NO_ROOM_FOR_CLONE
-from farmd.findings.catalogue.trials import DRILL_NOT_ISOLATED, NO_STANDBY_TEST, TRIAL_GAVE_WAY
+from farmd.files.copying.native import PIECE_BYTES
 from farmd.host.launch import PlainProcesses
 from farmd.mirror.node.local.clone import DirectoryClone, ImageClone, check_room
+from farmd.mirror.sandbox.cause import cause_in
 from farmd.modules.machine import ModuleState, Readiness
-from farmd.sandbox.cause import cause_in
-from farmd.trees.native import PIECE_BYTES
 from tests.raising import raises_kind, raises_variant
 from tests.unit.hurried_loop import in_hurried_loop
 

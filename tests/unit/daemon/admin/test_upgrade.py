@@ -16,26 +16,26 @@ from unittest.mock import AsyncMock
 import pytest
 
 from farmd.base.errors import KernelError
-from farmd.cli.session import Session
+from farmd.base.findings.catalogue.admin import NOT_INSTALLED_FROM_PACKAGE, PACKAGE_DOES_NOT_FIT
+from farmd.base.findings.catalogue.backups import BACKUP_OVERDUE
+from farmd.base.findings.catalogue.install import NOT_A_PACKAGE
+from farmd.base.findings.catalogue.operations import PACKAGE_MISSING, UPGRADE_UNHEALTHY
+from farmd.base.findings.catalogue.usage import SEVERAL_PACKAGES
+from farmd.control.install import layout
+from farmd.control.install.layout import Kind
 from farmd.daemon.admin import upgrade
 from farmd.daemon.api import server as api
-from farmd.diagnosis import diagnose
-from farmd.findings.catalogue.admin import NOT_INSTALLED_FROM_PACKAGE, PACKAGE_DOES_NOT_FIT
-from farmd.findings.catalogue.backups import BACKUP_OVERDUE
-from farmd.findings.catalogue.install import NOT_A_PACKAGE
-from farmd.findings.catalogue.operations import PACKAGE_MISSING, UPGRADE_UNHEALTHY
-from farmd.findings.catalogue.usage import SEVERAL_PACKAGES
 from farmd.host import systemd
-from farmd.install import layout
-from farmd.install.layout import Kind
+from farmd.interfaces.cli.session import Session
 from farmd.model.answers import ServiceData
 from farmd.model.cluster.nodes import MemberState
 from farmd.model.operations import UpgradeOrder
+from farmd.status.diagnosis import diagnose
 from tests.raising import raises_kind, raises_variant
 from tests.support.operations import conducted
-from tests.unit.console.browsing import send
+from tests.unit.control.install.debs import SUMS, deb
 from tests.unit.fake_farmd import FakeFarmd, farm_status
-from tests.unit.install.debs import SUMS, deb
+from tests.unit.interfaces.console.browsing import send
 
 
 async def test_a_package_that_is_being_installed_is_not_written_over(
@@ -189,7 +189,7 @@ def run_upgrade_server(folder: Path, stubs: dict[str, str]) -> str:
         (folder / "bin" / name).write_text(f"#!/bin/sh\n{text}\n")
         (folder / "bin" / name).chmod(0o755)
     (folder / "new.deb").touch()
-    script = Path(__file__).parents[4] / "farmd/install/scripts/upgrade-server"
+    script = Path(__file__).parents[4] / "farmd/control/install/scripts/upgrade-server"
     subprocess.run([script, folder, "deb"], env={"PATH": f"{folder}/bin:/usr/bin:/bin"}, check=False)
     return (folder / "state").read_text()
 

@@ -6,11 +6,11 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from farmd.access.authenticator import Authenticator
+from farmd.base.findings.catalogue.accounts import LAST_ADMIN, NO_SUCH_USER, PASSWORD_TOO_SHORT
 from farmd.client import Client
 from farmd.config.farm.keyring import KeyRing
+from farmd.control.access.authenticator import Authenticator
 from farmd.daemon.admin.users import Users
-from farmd.findings.catalogue.accounts import LAST_ADMIN, NO_SUCH_USER, PASSWORD_TOO_SHORT
 from farmd.model.plans import Consent
 from tests.raising import raises_kind
 from tests.support.daemon.in_process import InProcessApi

@@ -15,15 +15,15 @@ from hypothesis import given, settings
 from hypothesis import strategies as some
 from starlette.types import ASGIApp
 
-from farmd.access.authenticator import Authenticator
 from farmd.base.envelope import Envelope
 from farmd.config.farm.keyring import KeyRing
+from farmd.control.access.authenticator import Authenticator
 from farmd.daemon.admin.users import Users
 from farmd.daemon.api import server
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.host.launch import PlainProcesses
-from tests.unit.console.browsing import AloneNodes, send
 from tests.unit.fake_farmd import FakeFarmd
+from tests.unit.interfaces.console.browsing import AloneNodes, send
 
 WORDS = ["force", "reason", "weight", "group", "name", "password", "role", "token", "text", "after", "limit", "client"]
 WORDS += ["vip", "vport", "port", "packet", "id", "protocol", "within_seconds", "mirror", "wait"]

@@ -15,12 +15,12 @@ from pathlib import Path
 
 import pytest
 
+from farmd.base.findings.catalogue.api import API_SOCKET_NOT_MADE
+from farmd.base.findings.catalogue.tools import API_SOCKET_BLOCKED, API_SOCKET_IN_USE
 from farmd.base.net import httpd
 from farmd.client import Client
 from farmd.daemon.api import unix_socket
 from farmd.daemon.api.server import build
-from farmd.findings.catalogue.api import API_SOCKET_NOT_MADE
-from farmd.findings.catalogue.tools import API_SOCKET_BLOCKED, API_SOCKET_IN_USE
 from tests.raising import raises_kind, raises_variant
 from tests.unit.fake_farmd import FakeFarmd, clean_environment, serving
 

@@ -19,20 +19,8 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from farmd.base.errors import ConfigError, FarmError, PeerError, Refused
-from farmd.cluster.engine.config_store import ConfigStore
-from farmd.cluster.protocol.values.binary import voter_set_text
-from farmd.config.farm import reader
-from farmd.config.farm.config_id import config_id
-from farmd.config.farm.keyring import KeyRing
-from farmd.config.farm.values import Member
-from farmd.daemon.changes.edits import rolled_back_files
-from farmd.daemon.changes.initial_data import MirrorContent
-from farmd.daemon.changes.requests import ChangeBody, DifferenceBody, NewestBody
-from farmd.daemon.changes.round import NEWEST, AskServer
-from farmd.daemon.changes.routes import ConfigurationRoutes
-from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.findings.catalogue.api import SEVERAL_CHANGES
-from farmd.findings.catalogue.changes import (
+from farmd.base.findings.catalogue.api import SEVERAL_CHANGES
+from farmd.base.findings.catalogue.changes import (
     CHANGE_UNDONE,
     DATA_NODE_AWAY,
     FORMER_MIRROR_EXISTS,
@@ -45,25 +33,37 @@ from farmd.findings.catalogue.changes import (
     TOO_MANY_NEW_VOTERS,
     VOTER_CHANGE_UNFINISHED,
 )
-from farmd.findings.catalogue.engine import FARM_RENAMED
-from farmd.findings.catalogue.founding import ONLY_HEARTBEATS
-from farmd.findings.catalogue.member_commands import TIEBREAKER_UNSAFE, TIEBREAKER_UNUSABLE
-from farmd.findings.catalogue.operations import REVISION_LATE_BEHIND
-from farmd.findings.catalogue.revisions import NO_NEW_KEY, TOO_FEW_HAVE_REVISION, TOO_FEW_REACHED
-from farmd.joining import farm_text
+from farmd.base.findings.catalogue.engine import FARM_RENAMED
+from farmd.base.findings.catalogue.founding import ONLY_HEARTBEATS
+from farmd.base.findings.catalogue.member_commands import TIEBREAKER_UNSAFE, TIEBREAKER_UNUSABLE
+from farmd.base.findings.catalogue.operations import REVISION_LATE_BEHIND
+from farmd.base.findings.catalogue.revisions import NO_NEW_KEY, TOO_FEW_HAVE_REVISION, TOO_FEW_REACHED
+from farmd.cluster.engine.config_store import ConfigStore
+from farmd.cluster.protocol.values.binary import voter_set_text
+from farmd.config.farm import reader
+from farmd.config.farm.config_id import config_id
+from farmd.config.farm.keyring import KeyRing
+from farmd.config.farm.values import Member
+from farmd.control.joining import farm_text
+from farmd.control.operations import progress
+from farmd.control.operations.change import wait_in_force
+from farmd.control.revisions import folder
+from farmd.control.revisions.archive import RevisionArchive
+from farmd.control.revisions.files import ClusterFiles, StoredFile, difference, shared, summary, with_own
+from farmd.control.revisions.rekeying import KeyStep, apply_key_step, former_members
+from farmd.control.revisions.revision import Revision
+from farmd.daemon.changes.edits import rolled_back_files
+from farmd.daemon.changes.initial_data import MirrorContent
+from farmd.daemon.changes.requests import ChangeBody, DifferenceBody, NewestBody
+from farmd.daemon.changes.round import NEWEST, AskServer
+from farmd.daemon.changes.routes import ConfigurationRoutes
+from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.model.cluster.nodes import BootId, NodeId
 from farmd.model.cluster.view import Ballot, ConfigId, VoterSet
 from farmd.model.mirror.generation import Generation
 from farmd.model.runtime.callers import AccessRole, Caller
-from farmd.operations import progress
-from farmd.operations.change import wait_in_force
 from farmd.registers.files import FolderStore
-from farmd.revisions import folder
-from farmd.revisions.archive import RevisionArchive
-from farmd.revisions.files import ClusterFiles, StoredFile, difference, shared, summary, with_own
-from farmd.revisions.rekeying import KeyStep, apply_key_step, former_members
-from farmd.revisions.revision import Revision
 from tests.raising import raises_kind, raises_variant
 from tests.support.daemon.coordinator import (
     FARM_TOML,
@@ -823,7 +823,7 @@ async def test_a_change_that_only_the_ordering_server_cannot_write_is_called_mad
 
 
 def test_apply_does_not_call_a_revision_in_force_that_this_server_lacks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("farmd.operations.change._IN_FORCE_S", 0.01)
+    monkeypatch.setattr("farmd.control.operations.change._IN_FORCE_S", 0.01)
     session = Mock()
     session.client().configuration().data = {"is_in_force": True, "revision": {"number": 4}, "why_behind": "it is full"}
     session.client().status().data = {"members": [{"name": "node0", "self": True, "state": "serving"}]}

@@ -11,11 +11,11 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from farmd.base.findings.catalogue.traffic import DRAINED_NODE_SERVES, NO_LISTENER, NODE_RECOVERING, TWO_DATABASES
 from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.changes.former_ports import record_mirror_ports, two_databases
 from farmd.daemon.changes.reload import Reloader
-from farmd.findings.catalogue.traffic import DRAINED_NODE_SERVES, NO_LISTENER, NODE_RECOVERING, TWO_DATABASES
 from tests.raising import raises_kind
 from tests.support.daemon.commands import backend_of
 from tests.support.daemon.coordinator import Cluster

@@ -5,12 +5,12 @@ import tomllib
 
 import pytest
 
+from farmd.base.findings.catalogue.spares import ONLY_STANDBY_DIFFERS
 from farmd.config.farm import reader
+from farmd.control.operations.cluster_folder import InForce, stage_folder
+from farmd.control.revisions.files import ClusterFiles, StoredFile
+from farmd.control.revisions.folder import write_modules
 from farmd.daemon.changes.edits import rolled_back_files
-from farmd.findings.catalogue.spares import ONLY_STANDBY_DIFFERS
-from farmd.operations.cluster_folder import InForce, stage_folder
-from farmd.revisions.files import ClusterFiles, StoredFile
-from farmd.revisions.folder import write_modules
 from tests.raising import raises_kind
 
 FARM = '[farm]\nname = "web"\n' + "".join(

@@ -11,12 +11,12 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from farmd.base.errors import KernelError
+from farmd.base.findings.catalogue.changes import DELIVERY_NEEDS_BALANCER, NO_SUCH_SERVICE, SERVICE_DROPPED
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.config.module.values import ModuleConfig
 from farmd.daemon.changes import host_rules
 from farmd.daemon.changes.startup import examine
 from farmd.daemon.changes.warnings import delivery_warnings, paragraphs, services_warnings
-from farmd.findings.catalogue.changes import DELIVERY_NEEDS_BALANCER, NO_SUCH_SERVICE, SERVICE_DROPPED
 from farmd.host import systemd
 from farmd.model.cluster.nodes import Role
 from tests.unit import farms

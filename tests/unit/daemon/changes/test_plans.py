@@ -10,17 +10,17 @@ from types import SimpleNamespace
 import pytest
 
 from farmd.base.errors import FarmError, PeerError
+from farmd.base.findings.catalogue.changes import CHANGE_ENDS_MIRROR
+from farmd.base.findings.catalogue.consent import CONSENT_NEEDED, PLAN_STALE, RISK_NOT_ACCEPTED
+from farmd.base.findings.catalogue.databases import NOT_MADE_DURABLE
+from farmd.base.findings.catalogue.footprint import CONTAINER_DATA_OUTSIDE, CONTAINER_RESTARTS_ITSELF
+from farmd.base.findings.catalogue.operations import PEER_MAY_BE_NEWER
+from farmd.base.findings.catalogue.revisions import CHANGE_UNDER_WAY
 from farmd.client import Client
 from farmd.config.module import store
+from farmd.control.operations import change
 from farmd.daemon.changes.routes import ConfigurationRoutes
-from farmd.findings.catalogue.changes import CHANGE_ENDS_MIRROR
-from farmd.findings.catalogue.consent import CONSENT_NEEDED, PLAN_STALE, RISK_NOT_ACCEPTED
-from farmd.findings.catalogue.databases import NOT_MADE_DURABLE
-from farmd.findings.catalogue.footprint import CONTAINER_DATA_OUTSIDE, CONTAINER_RESTARTS_ITSELF
-from farmd.findings.catalogue.operations import PEER_MAY_BE_NEWER
-from farmd.findings.catalogue.revisions import CHANGE_UNDER_WAY
 from farmd.model.envelope import OPERATION_VARIABLE
-from farmd.operations import change
 from tests.raising import raises_kind
 from tests.support.daemon.coordinator import Cluster
 from tests.support.daemon.in_process import InProcessApi

@@ -7,10 +7,10 @@ from dataclasses import replace
 
 import pytest
 
+from farmd.base.findings.catalogue.changes import MEMBER_RENUMBERED, NUMBER_TAKEN
 from farmd.config.farm.config_id import agreed_text, with_agreed
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.changes.cluster_rules import check_members, check_numbers
-from farmd.findings.catalogue.changes import MEMBER_RENUMBERED, NUMBER_TAKEN
 from farmd.model.cluster.nodes import NodeId
 from tests.raising import raises_kind
 from tests.unit import farms

@@ -12,17 +12,8 @@ from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 
-from farmd.apps.translation import module_changes
-from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
-from farmd.config.app.reader import parse_app
-from farmd.config.farm.values import Timing
-from farmd.daemon.changes.edits import rolled_back_files
-from farmd.daemon.changes.former_ports import record_mirror_ports
-from farmd.daemon.changes.requests import ChangeBody
-from farmd.daemon.changes.revision_check import check_undo
-from farmd.daemon.changes.warnings import paragraphs, undo_warnings, warnings, weights_warnings
-from farmd.findings.catalogue.applications import ROLLBACK_SPLITS_APPLICATION
-from farmd.findings.catalogue.changes import (
+from farmd.base.findings.catalogue.applications import ROLLBACK_SPLITS_APPLICATION
+from farmd.base.findings.catalogue.changes import (
     CHANGE_ENDS_MIRROR,
     CONFIRMED_TOO_LATE,
     DRAIN_DEADLINE_SHORTER,
@@ -37,16 +28,25 @@ from farmd.findings.catalogue.changes import (
     UNDO_KEEPS_MEMBERS,
     UNDO_OF_NAMES,
 )
-from farmd.findings.catalogue.revisions import (
+from farmd.base.findings.catalogue.revisions import (
     LAST_CHANGE_UNDONE,
     REVISION_TAKEN_BACK,
 )
-from farmd.findings.catalogue.timing import TIMING_SHORTER
-from farmd.findings.catalogue.traffic import TWO_DATABASES
+from farmd.base.findings.catalogue.timing import TIMING_SHORTER
+from farmd.base.findings.catalogue.traffic import TWO_DATABASES
+from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
+from farmd.config.app.reader import parse_app
+from farmd.config.farm.values import Timing
+from farmd.control.operations.change import _before_last_change, _refuse_if_taken_back
+from farmd.control.revisions import folder
+from farmd.control.revisions.files import ClusterFiles, StoredFile
+from farmd.daemon.changes.edits import rolled_back_files
+from farmd.daemon.changes.former_ports import record_mirror_ports
+from farmd.daemon.changes.requests import ChangeBody
+from farmd.daemon.changes.revision_check import check_undo
+from farmd.daemon.changes.warnings import paragraphs, undo_warnings, warnings, weights_warnings
 from farmd.model.cluster.nodes import NodeId
-from farmd.operations.change import _before_last_change, _refuse_if_taken_back
-from farmd.revisions import folder
-from farmd.revisions.files import ClusterFiles, StoredFile
+from farmd.modules.apps.translation import module_changes
 from tests.raising import raises_kind, raises_variant
 from tests.support.daemon.coordinator import Cluster, api_of
 from tests.support.daemon.rollback import (

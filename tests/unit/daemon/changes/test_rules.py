@@ -12,11 +12,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from farmd.base.errors import PeerError
-from farmd.config.farm.keyring import KeyRing
-from farmd.daemon.changes.proposal import Via
-from farmd.daemon.changes.requests import ChangeBody, DifferenceBody
-from farmd.daemon.changes.revision_check import check_revision
-from farmd.findings.catalogue.changes import (
+from farmd.base.findings.catalogue.changes import (
     AGREEING_VOTERS_AWAY,
     ENGINE_WITHOUT_FARMD,
     KEY_NOT_IN_USE,
@@ -24,13 +20,17 @@ from farmd.findings.catalogue.changes import (
     RESTART_LOSES_QUORUM,
     SEVERAL_ROLE_CHANGES,
 )
-from farmd.findings.catalogue.revisions import AWAITS_CONFIRMATION, TOO_FEW_REACHED
+from farmd.base.findings.catalogue.revisions import AWAITS_CONFIRMATION, TOO_FEW_REACHED
+from farmd.config.farm.keyring import KeyRing
+from farmd.control.operations import change as operation
+from farmd.control.operations import progress
+from farmd.control.revisions import folder
+from farmd.control.revisions.change_lock import LOCK_NS
+from farmd.control.revisions.files import ClusterFiles
+from farmd.daemon.changes.proposal import Via
+from farmd.daemon.changes.requests import ChangeBody, DifferenceBody
+from farmd.daemon.changes.revision_check import check_revision
 from farmd.model.runtime.callers import AccessRole, Caller
-from farmd.operations import change as operation
-from farmd.operations import progress
-from farmd.revisions import folder
-from farmd.revisions.change_lock import LOCK_NS
-from farmd.revisions.files import ClusterFiles
 from tests.raising import raises_kind, raises_variant
 from tests.support.daemon.coordinator import Cluster, Newcomer, agreed_change, api_of, members
 from tests.support.daemon.rules import (

@@ -6,11 +6,11 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from farmd.base.findings.catalogue.databases import DATABASE_SPREAD
 from farmd.config.farm import reader
 from farmd.daemon.changes import rules
 from farmd.daemon.changes.proposal import Proposal, Via
 from farmd.daemon.changes.requests import DifferenceBody
-from farmd.findings.catalogue.databases import DATABASE_SPREAD
 from tests.raising import raises_kind
 from tests.support.daemon.commands import backend_of
 from tests.support.daemon.coordinator import Cluster, api_of

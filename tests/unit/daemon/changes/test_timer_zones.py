@@ -6,12 +6,12 @@ from dataclasses import replace
 
 import pytest
 
-from farmd.apps.translation import module_changes
 from farmd.base.zones import local_zone
 from farmd.config.app.reader import parse_app
+from farmd.control.revisions import folder
+from farmd.control.revisions.files import StoredFile
 from farmd.daemon.changes.requests import ChangeBody
-from farmd.revisions import folder
-from farmd.revisions.files import StoredFile
+from farmd.modules.apps.translation import module_changes
 from tests.support.daemon.coordinator import Cluster, api_of
 
 
@@ -28,7 +28,7 @@ def cluster(tmp_path):
 def change(cluster, monkeypatch):
     async def change(node, zone, **body):
         """Make a change through the API's handler on `node`, which is in `zone`. Return the stored module.toml."""
-        monkeypatch.setattr("farmd.revisions.timer_zones.local_zone", lambda: zone)
+        monkeypatch.setattr("farmd.control.revisions.timer_zones.local_zone", lambda: zone)
         keeper = cluster.keepers[node]
         await keeper.change(lambda old: api_of(keeper)._reviewed_files(ChangeBody(**body), old), "ops")
         [text] = {cluster.files(name).modules["job/module.toml"].data.decode() for name in cluster.keepers}

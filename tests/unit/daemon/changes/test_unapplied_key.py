@@ -11,9 +11,9 @@ import pytest
 
 from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
 from farmd.config.farm.keyring import KeyRing
+from farmd.control.revisions import folder
+from farmd.control.revisions.revision import Revision
 from farmd.daemon.changes.startup import load_at_start
-from farmd.revisions import folder
-from farmd.revisions.revision import Revision
 from tests.unit.alone import write_farm
 
 NEW = KeyRing.new()

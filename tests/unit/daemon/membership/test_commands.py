@@ -11,16 +11,16 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 
 from farmd.base.errors import FarmError, PeerError, error_of
-from farmd.cluster.engine.report import EngineReport
-from farmd.config.farm.values import FarmConfig
-from farmd.daemon.policy.preflight import check_drain
-from farmd.daemon.policy.snapshot import Snapshot
-from farmd.findings.catalogue.member_commands import (
+from farmd.base.findings.catalogue.member_commands import (
     CANNOT_CALL_BACK,
     LAST_NODE,
     UNSERVED_AFTER_UNDO,
     WEIGHT_HAS_NO_EFFECT,
 )
+from farmd.cluster.engine.report import EngineReport
+from farmd.config.farm.values import FarmConfig
+from farmd.daemon.policy.preflight import check_drain
+from farmd.daemon.policy.snapshot import Snapshot
 from farmd.model.cluster.nodes import MemberState, Role
 from farmd.model.cluster.view import weights_table
 from tests.raising import raises_kind, raises_variant

@@ -11,14 +11,14 @@ from types import SimpleNamespace
 import pytest
 
 from farmd.base.errors import PeerError
+from farmd.base.findings.catalogue.members import NODE_REMOVED
 from farmd.config.farm.keyring import KeyRing
+from farmd.control.joining import caller
+from farmd.control.joining.certificates import make_authority
+from farmd.control.revisions.files import AUTHORITY
 from farmd.daemon.membership.lockout import Lockout, RemovalWatch
 from farmd.daemon.policy.status import LocalFacts, farm_status
-from farmd.findings.catalogue.members import NODE_REMOVED
-from farmd.joining import caller
-from farmd.joining.certificates import make_authority
 from farmd.model.cluster.nodes import MemberState
-from farmd.revisions.files import AUTHORITY
 from tests.unit import farms
 from tests.unit.fake_engine import FakeEngine
 from tests.unit.farms import config

@@ -8,9 +8,9 @@ import pytest
 
 from farmd.base.errors import ConfigError
 from farmd.cluster.engine.report import PeerReport
+from farmd.control.joining import farm_text
 from farmd.daemon.policy.lost_members import lost_members
 from farmd.daemon.policy.status import LocalFacts, farm_status
-from farmd.joining import farm_text
 from farmd.model.cluster.nodes import MemberState
 from farmd.model.cluster.view import VoterSet
 from tests.unit import farms

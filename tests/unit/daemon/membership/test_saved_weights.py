@@ -14,6 +14,7 @@ import pytest
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import Refused
+from farmd.base.findings.catalogue.member_commands import COMMAND_OVERTAKEN
 from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.engine.requests import request_of
@@ -26,7 +27,6 @@ from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
 from farmd.daemon.membership.leave import Departure
 from farmd.daemon.membership.saved_weights import SavedWeights
 from farmd.daemon.runtime.engine_client import EngineClient
-from farmd.findings.catalogue.member_commands import COMMAND_OVERTAKEN
 from farmd.model.cluster.nodes import BootId, MemberState, NodeId
 from farmd.model.cluster.view import ConfigId, View, weights_table
 from tests.unit import farms

@@ -12,21 +12,21 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
+from farmd.base.findings.catalogue.changes import OLD_STORE_NEEDED
+from farmd.base.findings.catalogue.member_commands import NO_VOTE_FOR_OLD_KEYS
+from farmd.base.findings.catalogue.registers import CREDENTIALS_MALFORMED, STORE_SILENT
 from farmd.cluster.protocol.tiebreaker import ReadVote, VoteRecord, WriteVote
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
+from farmd.control.revisions.archive import RevisionArchive
+from farmd.control.revisions.files import FARM_KEY, ClusterFiles
+from farmd.control.revisions.revision import Revision
 from farmd.daemon.changes.warnings import warnings
 from farmd.daemon.membership import tiebreaker
 from farmd.daemon.membership.tiebreaker import Marks, StoreChange, TiebreakerController
-from farmd.findings.catalogue.changes import OLD_STORE_NEEDED
-from farmd.findings.catalogue.member_commands import NO_VOTE_FOR_OLD_KEYS
-from farmd.findings.catalogue.registers import CREDENTIALS_MALFORMED, STORE_SILENT
 from farmd.model.cluster.nodes import MemberState, NodeId
 from farmd.model.cluster.view import ConfigId
 from farmd.registers.store import StoredValue, no_answer
-from farmd.revisions.archive import RevisionArchive
-from farmd.revisions.files import FARM_KEY, ClusterFiles
-from farmd.revisions.revision import Revision
 from tests.raising import raises_kind, raises_variant
 from tests.unit.fake_engine import FakeEngine
 from tests.unit.farms import config, report, view

@@ -17,6 +17,10 @@ from starlette.requests import Request
 
 from farmd.base.clock import utc_of_s, utc_text
 from farmd.base.errors import DaemonUnreachable, FarmError, Refused, TimedOut, writing
+from farmd.base.findings.catalogue.agent import PEER_LOST, REPLICAS_DIFFER
+from farmd.base.findings.catalogue.host import START_FAILED
+from farmd.base.findings.catalogue.members import NODE_FAILED
+from farmd.base.findings.catalogue.module_commands import MIRROR_HAS_MODULE
 from farmd.config.farm.values import Member, ServerConfig
 from farmd.config.mirror.reader import WANTED, Directory, MirrorConfig, save
 from farmd.daemon import main
@@ -24,11 +28,6 @@ from farmd.daemon.mirrors import symlinks
 from farmd.daemon.mirrors.manager import Mirrors, MirrorsModule
 from farmd.daemon.mirrors.status import ServerNames, disk_advice
 from farmd.daemon.runtime.process import MISSED, ProcessEvent
-from farmd.diagnosis.causes import without_repetitions
-from farmd.findings.catalogue.agent import PEER_LOST, REPLICAS_DIFFER
-from farmd.findings.catalogue.host import START_FAILED
-from farmd.findings.catalogue.members import NODE_FAILED
-from farmd.findings.catalogue.module_commands import MIRROR_HAS_MODULE
 from farmd.host import datafolders
 from farmd.mirror.protocol import refusals
 from farmd.mirror.protocol.requests import Promote
@@ -37,8 +36,9 @@ from farmd.mirror.protocol.state import MirrorSettings
 from farmd.mirror.protocol.status import _explain_state, _whom_to_promote
 from farmd.model.cluster.nodes import NodeId, Role
 from farmd.model.mirror.agent_status import PromotionAdvice
+from farmd.status.diagnosis.causes import without_repetitions
 from tests.raising import raises_kind
-from tests.unit.findings.worded import mirror_problems
+from tests.unit.base.findings.worded import mirror_problems
 
 FALSE = {"full": False, "split": False, "in_sync": False, "trouble": ""}
 

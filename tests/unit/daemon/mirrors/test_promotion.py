@@ -10,12 +10,12 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
+from farmd.base.findings.catalogue.agent import UNKNOWN_CALL
 from farmd.config.mirror.reader import Directory, MirrorConfig, save
 from farmd.daemon.api import server
 from farmd.daemon.mirrors.manager import Mirrors
-from farmd.findings.catalogue.agent import UNKNOWN_CALL
-from tests.unit.console.browsing import send
 from tests.unit.fake_farmd import FakeFarmd
+from tests.unit.interfaces.console.browsing import send
 
 SILENT, WAITING = {"connected": False, "primary": None}, {"connected": True, "primary": False}
 

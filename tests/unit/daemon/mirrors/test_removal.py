@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import KernelError, Refused
+from farmd.base.findings.catalogue.directories import MIRROR_STAYS_MOUNTED, MOUNT_IN_FOLDER
 from farmd.config.mirror.reader import FILE, Directory, MirrorConfig, load, save
 from farmd.daemon.mirrors.manager import Mirrors
-from farmd.findings.catalogue.directories import MIRROR_STAYS_MOUNTED, MOUNT_IN_FOLDER
 from farmd.host.launch import LastingProcess, PlainProcesses
 from farmd.mirror.datapath import guard_mounts, kernel_mounts, removal
 from farmd.mirror.datapath.mount_places import BACKING

@@ -8,9 +8,9 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
+from farmd.base.findings.catalogue.module_commands import MODULE_NOT_APPLIED
+from farmd.base.findings.consent import require_consent
 from farmd.daemon.modules.manager import ModuleManager
-from farmd.findings.catalogue.module_commands import MODULE_NOT_APPLIED
-from farmd.findings.consent import require_consent
 from farmd.model.changes import CHANGES
 from farmd.model.plans import Consent
 from tests.raising import raises_kind

@@ -14,8 +14,19 @@ from unittest.mock import ANY, AsyncMock, MagicMock
 import pytest
 
 from farmd.base.errors import PeerError, Refused
-from farmd.cli.output import Style
-from farmd.cli.report.status_text import StatusText
+from farmd.base.findings.catalogue.directories import NO_ROOM_TO_COPY
+from farmd.base.findings.catalogue.module_commands import (
+    MODULE_IS_STOPPED,
+    PROMOTION_BESIDE_SILENT_PEER,
+    PROMOTION_WITHOUT_LEASE,
+    PROMOTION_WITHOUT_TIEBREAKER,
+    SWITCHOVER_CANNOT_START,
+    SWITCHOVER_FIREWALL,
+    SWITCHOVER_MIRROR_PORT,
+    SWITCHOVER_STANDBY_AWAY,
+    SWITCHOVER_STANDBY_STOPPED,
+)
+from farmd.base.findings.catalogue.modules import STANDBY_PORT_TAKEN
 from farmd.client import Answer
 from farmd.config.mirror.reader import WANTED, Directory, MirrorConfig, save
 from farmd.config.module.values import ModuleRule
@@ -30,21 +41,9 @@ from farmd.daemon.modules.replica import beside_serving_peer, refusal_seen, repl
 from farmd.daemon.modules.shares import owner_weights
 from farmd.daemon.network import firewall
 from farmd.daemon.runtime.eligibility import Eligibility
-from farmd.diagnosis import diagnose
-from farmd.findings.catalogue.directories import NO_ROOM_TO_COPY
-from farmd.findings.catalogue.module_commands import (
-    MODULE_IS_STOPPED,
-    PROMOTION_BESIDE_SILENT_PEER,
-    PROMOTION_WITHOUT_LEASE,
-    PROMOTION_WITHOUT_TIEBREAKER,
-    SWITCHOVER_CANNOT_START,
-    SWITCHOVER_FIREWALL,
-    SWITCHOVER_MIRROR_PORT,
-    SWITCHOVER_STANDBY_AWAY,
-    SWITCHOVER_STANDBY_STOPPED,
-)
-from farmd.findings.catalogue.modules import STANDBY_PORT_TAKEN
 from farmd.host.net.sockets import Connection, SocketState
+from farmd.interfaces.cli.output import Style
+from farmd.interfaces.cli.report.status_text import StatusText
 from farmd.mirror.connection.agent_calls import VerbOptions
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.cluster.unavailability import Unavailability
@@ -53,12 +52,13 @@ from farmd.model.mirror.agent_status import PromotionAdvice
 from farmd.model.network.rules import ClientConnection, Protocol
 from farmd.modules.machine import ModuleState, Readiness, WaitReason
 from farmd.modules.takeover import PairState, ReplicaRole
+from farmd.status.diagnosis import diagnose
 from tests.raising import raises_kind, raises_variant
 from tests.support.cli.elsewhere import NOW, SECOND
 from tests.unit import fake_farmd, farms
+from tests.unit.base.findings.worded import module_problems
 from tests.unit.fake_agent import FakeAgent
 from tests.unit.fake_engine import FakeEngine
-from tests.unit.findings.worded import module_problems
 
 ME, OTHER, THIRD = farms.NODES
 GROUP = 1

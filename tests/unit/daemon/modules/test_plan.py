@@ -18,6 +18,13 @@ from unittest.mock import AsyncMock
 import pytest
 
 from farmd.base.errors import PeerError
+from farmd.base.findings.catalogue.changes import ALREADY_MIRRORED
+from farmd.base.findings.catalogue.module_commands import (
+    IMAGE_TOO_LARGE,
+    IMAGE_TOO_SMALL,
+    INVALID_STANDBY,
+    MIRROR_PORT_CLOSED,
+)
 from farmd.client import Answer
 from farmd.config.farm.values import Member
 from farmd.config.mirror import reader
@@ -25,13 +32,6 @@ from farmd.config.module.folder import load_any
 from farmd.daemon.changes.startup import examine
 from farmd.daemon.modules import plan
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.findings.catalogue.changes import ALREADY_MIRRORED
-from farmd.findings.catalogue.module_commands import (
-    IMAGE_TOO_LARGE,
-    IMAGE_TOO_SMALL,
-    INVALID_STANDBY,
-    MIRROR_PORT_CLOSED,
-)
 from farmd.host import datafolders
 from farmd.model.cluster.nodes import Role
 from farmd.model.module_options import ReadyOptions

@@ -11,11 +11,11 @@ import pytest
 from farmd.config.farm import reader
 from farmd.config.module import sharing
 from farmd.config.module.reader import parse_module
+from farmd.control.joining.certificates import make_authority, make_server
+from farmd.control.revisions.files import AUTHORITY
 from farmd.daemon.modules import plan
 from farmd.host import systemd
-from farmd.joining.certificates import make_authority, make_server
 from farmd.model.module_options import ReadyOptions
-from farmd.revisions.files import AUTHORITY
 from tests.unit.config.samples import FARM
 
 

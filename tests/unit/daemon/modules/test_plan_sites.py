@@ -14,10 +14,10 @@ from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module import sharing
 from farmd.config.module.reader import parse_module
+from farmd.control.revisions.files import AUTHORITY
 from farmd.daemon.modules import plan
 from farmd.host import systemd, web_server
 from farmd.model.module_options import ReadyOptions
-from farmd.revisions.files import AUTHORITY
 from tests.unit.config.samples import FARM
 
 SITES = """

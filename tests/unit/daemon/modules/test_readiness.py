@@ -18,13 +18,13 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from farmd.base.privacy import private
-from farmd.config.module.values import ModuleConfig, ModuleMode, ModuleRule, PairConfig
-from farmd.daemon.modules.readiness import PairReadiness, is_known_user
-from farmd.findings.catalogue.modules import (
+from farmd.base.findings.catalogue.modules import (
     DATA_NOT_MIRRORED,
     SETTINGS_INVALID,
 )
+from farmd.base.privacy import private
+from farmd.config.module.values import ModuleConfig, ModuleMode, ModuleRule, PairConfig
+from farmd.daemon.modules.readiness import PairReadiness, is_known_user
 from farmd.host import datafolders, systemd
 from farmd.model.network.rules import Protocol
 from farmd.modules import catalogue

@@ -8,13 +8,13 @@ from types import SimpleNamespace
 import pytest
 
 from farmd.base.errors import PeerError
+from farmd.base.findings.catalogue.leaving import NOT_REMOVALS
+from farmd.control.revisions import removals
+from farmd.control.revisions.files import StoredFile
+from farmd.control.revisions.removals import ModuleRemoval
 from farmd.daemon.modules.removals import ModuleRemovals
 from farmd.daemon.runtime.merged_list import ListBody
-from farmd.findings.catalogue.leaving import NOT_REMOVALS
 from farmd.modules import memory
-from farmd.revisions import removals
-from farmd.revisions.files import StoredFile
-from farmd.revisions.removals import ModuleRemoval
 from tests.raising import raises_kind
 from tests.support.daemon.coordinator import Cluster
 

@@ -6,9 +6,9 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from farmd.base.findings.catalogue.footprint import RESTART_POLICY_REMOVED, RESTART_POLICY_STAYS
 from farmd.config.module.reader import parse_module
 from farmd.daemon.modules.restart_policies import RestartPolicyRemover
-from farmd.findings.catalogue.footprint import RESTART_POLICY_REMOVED, RESTART_POLICY_STAYS
 from farmd.host import containers, restart_policies
 from farmd.host.restart_policies import PolicyRemoval
 

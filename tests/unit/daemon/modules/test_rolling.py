@@ -5,10 +5,9 @@ import asyncio
 from dataclasses import replace
 from unittest.mock import Mock
 
-from farmd.balancing.canary import TrialClients, judge_canary, without_statuses
-from farmd.balancing.tallies import Symptom
-from farmd.checks.probe import CheckFailed, ModuleProbe
-from farmd.checks.watch import CheckWatch, PollPace
+from farmd.base.findings.catalogue.rolling import ROLL_BUSY, ROLL_LAPSED
+from farmd.cluster.balancing.canary import TrialClients, judge_canary, without_statuses
+from farmd.cluster.balancing.tallies import Symptom
 from farmd.cluster.protocol.memory.fitness import Fitness
 from farmd.daemon.modules import rolling
 from farmd.daemon.modules.requests import RollBody, StageBody
@@ -16,17 +15,18 @@ from farmd.daemon.policy.rolling import canary_percent, group_state
 from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.routes import NoBody
-from farmd.findings.catalogue.rolling import ROLL_BUSY, ROLL_LAPSED
 from farmd.model.cluster.unavailability import Unavailability
 from farmd.model.measured.statuses import StatusCounts
 from farmd.model.measured.traffic import Outcomes
-from farmd.stories.book import QUIET_MS
-from farmd.stories.sentence import compose
+from farmd.modules.checks.probe import CheckFailed, ModuleProbe
+from farmd.modules.checks.watch import CheckWatch, PollPace
+from farmd.status.stories.book import QUIET_MS
+from farmd.status.stories.sentence import compose
 from tests.raising import raises_kind
 from tests.unit import farms
 from tests.unit.fake_engine import FakeEngine
 from tests.unit.hurried_loop import in_hurried_loop
-from tests.unit.stories.events import event, hear
+from tests.unit.status.stories.events import event, hear
 from tests.unit.waiting import until
 
 

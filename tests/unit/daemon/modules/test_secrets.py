@@ -12,25 +12,25 @@ from types import SimpleNamespace
 
 import pytest
 
-from farmd.access import application_secrets
-from farmd.access.application_secrets import changed_entries, removal_of, values_of
-from farmd.apps import layout
+from farmd.base.findings.catalogue import secrets as catalogue
+from farmd.base.findings.catalogue.api import PEER_TIMED_OUT
+from farmd.base.findings.catalogue.rolling import ROLL_LAPSED
 from farmd.client import read_answer
 from farmd.config.module.values import ApplicationMark
+from farmd.control.access import application_secrets
+from farmd.control.access.application_secrets import changed_entries, removal_of, values_of
 from farmd.daemon.api import server as api
 from farmd.daemon.modules import secrets
 from farmd.daemon.modules.secrets import ApplicationSecrets
 from farmd.daemon.policy.eligibility import ConditionState
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.findings.catalogue import secrets as catalogue
-from farmd.findings.catalogue.api import PEER_TIMED_OUT
-from farmd.findings.catalogue.rolling import ROLL_LAPSED
 from farmd.model.runtime.events import EventType
+from farmd.modules.apps import layout
 from farmd.modules.machine import Readiness
 from tests.raising import raises_kind
 from tests.unit import farms
-from tests.unit.console.browsing import send
 from tests.unit.fake_farmd import FakeFarmd
+from tests.unit.interfaces.console.browsing import send
 
 SHOP = "/v1/applications/shop/secrets"
 MET, UNMET, UNKNOWN = ConditionState.MET, ConditionState.UNMET, ConditionState.UNKNOWN

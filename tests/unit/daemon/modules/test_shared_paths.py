@@ -14,8 +14,8 @@ from farmd.base.errors import NotFound
 from farmd.config.module.values import ModuleConfig
 from farmd.config.shared_paths import SharedPath
 from farmd.config.toml_text import tables
+from farmd.control.joining import certificates
 from farmd.daemon.modules import plan, shared_paths
-from farmd.joining import certificates
 from tests.unit import farms
 
 

@@ -14,12 +14,12 @@ from farmd.base import service_manager
 from farmd.base.errors import KernelError
 from farmd.base.lack import is_lack
 from farmd.base.threads import reserve_threads
-from farmd.checks.probe import CheckFailed
-from farmd.checks.service import ServiceCheck
 from farmd.daemon.modules.job_freezer import JobFreezer
 from farmd.daemon.modules.shortage import ShortageMonitor
 from farmd.host import cgroups, command, systemd
 from farmd.mirror.datapath.flag_file import FlagFile
+from farmd.modules.checks.probe import CheckFailed
+from farmd.modules.checks.service import ServiceCheck
 from farmd.modules.memory import MemoryFile
 from farmd.modules.shortage import Shortage
 from farmd.registers.voter_disk import ALONE, VoterDisk

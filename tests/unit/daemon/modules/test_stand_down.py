@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """No unit of farmd is forgotten when its node leaves. `tests/servers/test_leaving.py` shows the stop itself."""
 
-from farmd.apps import layout as applications
+from farmd.control.install import layout
 from farmd.daemon.modules.stand_down import belongs_to_module
-from farmd.install import layout
+from farmd.modules.apps import layout as applications
 
 THE_DAEMONS_OWN = {"farmd", "farm-web", "farm-drain", "farm-cover", "farm-bind", "farm-checks", "farm-engine"}
 STOPPED_BY_THEIR_OWN_RULES = {"farm-mirror@x", "farm-mirror-removal@x", "farm-registers"}

@@ -15,11 +15,11 @@ from unittest.mock import Mock
 
 import pytest
 
+from farmd.base.findings.catalogue.databases import COMMITS_NOT_SYNCED, DATA_ONLY_IN_MEMORY, NOT_MADE_DURABLE
+from farmd.base.findings.finding import Severity
 from farmd.config.module.values import ModuleConfig, ModuleMode, ModuleRule, PairConfig
 from farmd.daemon.modules import syncing
 from farmd.daemon.modules.syncing import CommitWatch
-from farmd.findings.catalogue.databases import COMMITS_NOT_SYNCED, DATA_ONLY_IN_MEMORY, NOT_MADE_DURABLE
-from farmd.findings.finding import Severity
 from farmd.host import systemd
 from farmd.model.network.rules import Protocol
 from farmd.modules import catalogue

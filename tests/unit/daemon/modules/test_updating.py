@@ -10,9 +10,9 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from farmd.base.errors import Refused
+from farmd.base.findings.catalogue.updates import UPDATE_IN_PLACE
 from farmd.daemon.modules import updating
 from farmd.daemon.modules.updating import ApplicationUpdate
-from farmd.findings.catalogue.updates import UPDATE_IN_PLACE
 from farmd.mirror.datapath import package_update
 from tests.support.modules.supervisor import Units, end, supervisor_maker
 from tests.unit.waiting import until

@@ -5,14 +5,14 @@ import random
 from dataclasses import replace
 from unittest.mock import AsyncMock, Mock
 
-from farmd.balancing.reports import NodeReport, pack_reports, unpack_reports
-from farmd.balancing.tallies import NO_TALLIES, RecentClients, Symptom, Votes, Window
+from farmd.cluster.balancing.reports import NodeReport, pack_reports, unpack_reports
+from farmd.cluster.balancing.tallies import NO_TALLIES, RecentClients, Symptom, Votes, Window
 from farmd.daemon.network import balancing
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.model.measured.traffic import DEADLINES_MS, NO_TRAFFIC, GroupSample, Outcomes
-from farmd.stories.book import StoryBook
-from farmd.stories.moments import Moment
-from farmd.stories.sentence import compose
+from farmd.status.stories.book import StoryBook
+from farmd.status.stories.moments import Moment
+from farmd.status.stories.sentence import compose
 from tests.unit import farms
 from tests.unit.fake_engine import FakeEngine
 

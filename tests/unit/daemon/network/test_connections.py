@@ -13,8 +13,8 @@ import pytest
 
 from farmd.cluster.engine.nat import NatWatch
 from farmd.cluster.engine.socket_counter import SocketCount, SocketCounter
+from farmd.cluster.filter.hash import bucket_of
 from farmd.daemon.network.connections import Census, SocketCensus, take_census
-from farmd.filter.hash import bucket_of
 from farmd.model.cluster.bitmaps import Bitmaps
 from farmd.model.network.rules import Affinity, ClientConnection
 from farmd.model.runtime.events import EventType

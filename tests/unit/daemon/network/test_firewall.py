@@ -19,9 +19,9 @@ from farmd.base.net.tcp_probe import refusal
 from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
 from farmd.daemon.network import firewall
 from farmd.daemon.network.firewall import FirewallMonitor, others_in_ring_order, served_ports
-from farmd.diagnosis import ClusterDiagnosis
-from farmd.doctor import ask_farm, examine
-from farmd.doctor.finding import Diagnosis, Level
+from farmd.interfaces.doctor import ask_farm, examine
+from farmd.interfaces.doctor.finding import Diagnosis, Level
+from farmd.status.diagnosis import ClusterDiagnosis
 from tests.unit import farms
 from tests.unit.fake_engine import FakeEngine
 from tests.unit.waiting import in_background

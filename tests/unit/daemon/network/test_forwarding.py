@@ -7,8 +7,8 @@ from unittest.mock import MagicMock
 
 import pytest
 
+from farmd.cluster.filter.tables import forwarding_mac_prefix
 from farmd.daemon.network import forwarding
-from farmd.filter.tables import forwarding_mac_prefix
 from farmd.host.frames.reach import FrameSigner
 from tests.unit import farms
 

@@ -221,7 +221,7 @@ def test_a_farm_that_has_moved_back_blames_nobody(monkeypatch: pytest.MonkeyPatc
 
 def test_nodes_with_the_same_mac_are_named(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     config, routes = replace(farms.config(tmp_path), delivery=Delivery.DIRECTED), MagicMock()
-    monkeypatch.setattr("farmd.filter.routes.KernelRoutes", lambda _: routes)
+    monkeypatch.setattr("farmd.cluster.filter.routes.KernelRoutes", lambda _: routes)
     keeper = HostController(config, bytes(16), None, (), AsyncMock(), list, MagicMock())
     routes.mac_at.return_value = bytes(6)
     assert not asyncio.run(keeper.show()).problems, "unknown addresses are not the same"

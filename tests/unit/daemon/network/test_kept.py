@@ -8,8 +8,8 @@ from ipaddress import ip_address
 
 import pytest
 
-from farmd.balancing.leaving import LeaveReason, Trickle, is_at_rest, leave_reason, may_reset
-from farmd.balancing.tallies import Symptom
+from farmd.cluster.balancing.leaving import LeaveReason, Trickle, is_at_rest, leave_reason, may_reset
+from farmd.cluster.balancing.tallies import Symptom
 from farmd.host.net.socket_activity import activities
 from farmd.model.measured.traffic import ClientWait, SocketActivity
 

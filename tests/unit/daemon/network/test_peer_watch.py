@@ -11,13 +11,13 @@ from types import SimpleNamespace
 import pytest
 
 from farmd.base.clock import CLOCK_SET
+from farmd.base.findings.catalogue import unasked
 from farmd.base.net import certificates
 from farmd.base.net.httpd import ClientLimits
+from farmd.control.joining.certificates import make_authority
 from farmd.daemon.network import peer_watch
 from farmd.daemon.policy import peer_record
 from farmd.daemon.runtime import peers
-from farmd.findings.catalogue import unasked
-from farmd.joining.certificates import make_authority
 from tests.support.web.access import RING, farm_web
 from tests.unit import farms
 

@@ -9,18 +9,18 @@ from dataclasses import replace
 import pytest
 
 from farmd.base.errors import Refused
-from farmd.cluster.engine.report import EngineReport
-from farmd.config.farm.values import Member, Profile
-from farmd.daemon.policy.preflight import check_drain, check_leave
-from farmd.daemon.policy.snapshot import Snapshot
-from farmd.findings.catalogue.changes import CHANGE_UNSERVES_GROUP
-from farmd.findings.catalogue.member_commands import (
+from farmd.base.findings.catalogue.changes import CHANGE_UNSERVES_GROUP
+from farmd.base.findings.catalogue.member_commands import (
     LAST_NODE,
     LAST_NODE_AWAY,
     LAST_NODE_LEAVES,
     TIEBREAKER_NEEDED,
     WOULD_LOSE_QUORUM,
 )
+from farmd.cluster.engine.report import EngineReport
+from farmd.config.farm.values import Member, Profile
+from farmd.daemon.policy.preflight import check_drain, check_leave
+from farmd.daemon.policy.snapshot import Snapshot
 from farmd.model.cluster.nodes import MemberState, NodeId, Role
 from farmd.model.cluster.unavailability import Unavailability
 from farmd.model.cluster.view import weights_table

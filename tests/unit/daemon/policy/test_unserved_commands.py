@@ -15,15 +15,8 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 
 from farmd.base.errors import PeerError, Refused
-from farmd.cluster.engine.report import EngineReport
-from farmd.config.farm.values import FarmConfig, Profile
-from farmd.config.store_url import CREDENTIALS
-from farmd.daemon.changes.host_rules import host_faults
-from farmd.daemon.membership.gateway import GatewayMonitor
-from farmd.daemon.policy.preflight import check_drain
-from farmd.daemon.policy.snapshot import Snapshot
-from farmd.findings.catalogue.changes import CHANGE_UNSERVES_GROUP
-from farmd.findings.catalogue.member_commands import (
+from farmd.base.findings.catalogue.changes import CHANGE_UNSERVES_GROUP
+from farmd.base.findings.catalogue.member_commands import (
     LAST_NODE,
     LAST_UNDRAINED_NODE,
     ONLY_DRAINED_WEIGHTS,
@@ -31,11 +24,18 @@ from farmd.findings.catalogue.member_commands import (
     TIEBREAKER_UNUSABLE,
     UNSERVED_AFTER_UNDO,
 )
-from farmd.joining import farm_text
+from farmd.cluster.engine.report import EngineReport
+from farmd.config.farm.values import FarmConfig, Profile
+from farmd.config.store_url import CREDENTIALS
+from farmd.control.joining import farm_text
+from farmd.control.operations.drain import leave_for_shutdown
+from farmd.daemon.changes.host_rules import host_faults
+from farmd.daemon.membership.gateway import GatewayMonitor
+from farmd.daemon.policy.preflight import check_drain
+from farmd.daemon.policy.snapshot import Snapshot
 from farmd.model.cluster.nodes import MemberState, NodeId
 from farmd.model.cluster.view import Departures, View, weights_table
 from farmd.model.network.rules import Group
-from farmd.operations.drain import leave_for_shutdown
 from farmd.registers.files import FolderStore
 from tests.raising import raises_kind, raises_variant
 from tests.support.daemon.commands import backend_of, carried_out

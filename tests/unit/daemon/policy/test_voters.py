@@ -10,14 +10,14 @@ from typing import Any
 
 import pytest
 
+from farmd.base.findings.catalogue.operations import VOTERS_LATE
 from farmd.base.net.codec import from_json, to_json
-from farmd.cli.cluster import configuration
-from farmd.cli.report.status_text import node_facts
-from farmd.cli.session import Session
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.values.commands import VoterSetStatus
 from farmd.daemon.policy.status import LocalFacts, farm_status
-from farmd.findings.catalogue.operations import VOTERS_LATE
+from farmd.interfaces.cli.cluster import configuration
+from farmd.interfaces.cli.report.status_text import node_facts
+from farmd.interfaces.cli.session import Session
 from farmd.model.answers import FarmStatus
 from farmd.model.cluster.nodes import MemberState, NodeId
 from farmd.model.cluster.view import VoterSet
@@ -95,7 +95,7 @@ def apply(monkeypatch: pytest.MonkeyPatch, *statuses: FarmStatus) -> None:
         status=lambda: SimpleNamespace(data=waiting.pop(0) if waiting[1:] else waiting[0]),
     )
     monkeypatch.setattr(Session, "client", lambda _: client)
-    monkeypatch.setattr("farmd.operations.change._VOTERS_S", 60 if statuses[1:] else 0)
+    monkeypatch.setattr("farmd.control.operations.change._VOTERS_S", 60 if statuses[1:] else 0)
     configuration.apply(Session.from_environment())
     assert waiting == [statuses[-1]]
 

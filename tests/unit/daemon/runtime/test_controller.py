@@ -9,9 +9,9 @@ from unittest.mock import Mock
 import pytest
 
 from farmd.base.errors import DaemonUnreachable
+from farmd.base.findings.finding import warning
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, OpenFindings, StepResult, keep_running
 from farmd.daemon.server import Daemon
-from farmd.findings.finding import warning
 from tests.unit.hurried_loop import in_hurried_loop, turn_with_the_loop
 
 SLOW = warning("slow", "{disk} is slow: {cause}", "", after_s=30, logged_as="disk.slow")

@@ -5,9 +5,9 @@ import re
 
 import pytest
 
+from farmd.base.findings.catalogue.modules import STANDBY_STOPPED
 from farmd.daemon.policy.eligibility import MET, decide, unknown, unmet
 from farmd.daemon.runtime.eligibility import Eligibility
-from farmd.findings.catalogue.modules import STANDBY_STOPPED
 from farmd.model.cluster.unavailability import Unavailability
 from tests.unit import farms
 from tests.unit.fake_engine import FakeEngine

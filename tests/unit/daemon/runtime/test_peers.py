@@ -8,10 +8,10 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from farmd.base.errors import BadRequest
+from farmd.base.findings.catalogue.api import NO_SUCH_FIELD, VALUE_MISSING
+from farmd.base.findings.finding import FindingKind
 from farmd.config.farm.keyring import KeyRing
 from farmd.daemon.runtime import peers
-from farmd.findings.catalogue.api import NO_SUCH_FIELD, VALUE_MISSING
-from farmd.findings.finding import FindingKind
 from tests.unit import farms
 
 

@@ -7,10 +7,10 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from starlette.requests import Request
 
+from farmd.base.findings.catalogue.api import NO_SUCH_FIELD, VALUE_MISSING, WRONG_TYPE
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules import routes as module_routes
 from farmd.daemon.runtime.routes import ApiRoute, fields_of
-from farmd.findings.catalogue.api import NO_SUCH_FIELD, VALUE_MISSING, WRONG_TYPE
 from tests.raising import raises_kind
 
 

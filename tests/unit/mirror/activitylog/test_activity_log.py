@@ -16,8 +16,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from farmd.findings.catalogue.agent import UNMOUNTED_IN_CHECKPOINT
-from farmd.findings.catalogue.replica import ACTIVITY_LOG_SILENT
+from farmd.base.findings.catalogue.agent import UNMOUNTED_IN_CHECKPOINT
+from farmd.base.findings.catalogue.replica import ACTIVITY_LOG_SILENT
+from farmd.files.copying.beneath import pack
 from farmd.mirror.activitylog import journal, log_manager
 from farmd.mirror.activitylog.activitylog import ActivityLog, Batch, Bounds
 from farmd.mirror.activitylog.extents import (
@@ -33,7 +34,6 @@ from farmd.mirror.activitylog.extents import (
 from farmd.mirror.activitylog.journal import JOURNAL_BLOCK_BYTES, JournalDamaged
 from farmd.mirror.activitylog.journal_file import HALF_BYTES, JournalFile, clear, load
 from farmd.mirror.datapath.filesystem import DataEvent, EventKind, MirrorFileSystem
-from farmd.trees.beneath import pack
 from tests.raising import raises_variant
 
 MIRROR = bytes(range(16))

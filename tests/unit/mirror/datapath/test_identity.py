@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.findings.catalogue.directories import IDENTITIES_UNREADABLE, REPLICA_DIRECTORY_REPLACED
+from farmd.base.findings.catalogue.directories import IDENTITIES_UNREADABLE, REPLICA_DIRECTORY_REPLACED
 from farmd.mirror.datapath.directory_identity import FILE, check, identity
 from tests.raising import raises_variant
 

@@ -16,14 +16,14 @@ import pytest
 
 from farmd.base import libc
 from farmd.base.files.handles import scoped
+from farmd.base.findings.catalogue.directories import REMOVAL_LEAVES_MIXTURE
 from farmd.config.mirror.reader import FILE
-from farmd.findings.catalogue.directories import REMOVAL_LEAVES_MIXTURE
+from farmd.files.copying.beneath import open_below, open_regular
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.replica_state import UNTRUSTED, check_removal, has_generation
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, encode_slot
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.mirror.generation import Generation
-from farmd.trees.beneath import open_below, open_regular
 from tests.raising import raises_variant
 
 _HALF_SYNCED = encode_slot(MirrorRecord(bytes(16), NodeId(1), Generation(1, 1)), 0)

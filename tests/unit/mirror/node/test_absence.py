@@ -11,8 +11,8 @@ from unittest.mock import MagicMock
 import pytest
 
 from farmd.base.clock import boot_ns
+from farmd.base.findings.catalogue.roles import REPLICA_STALE
 from farmd.config.mirror.reader import Directory, MirrorConfig
-from farmd.findings.catalogue.roles import REPLICA_STALE
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.guard_mounts import BYPASSED, backing
 from farmd.mirror.datapath.replica_state import MUST_COMPARE_ALL

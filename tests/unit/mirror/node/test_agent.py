@@ -23,10 +23,7 @@ import pytest
 
 from farmd.base.errors import FarmError, KernelError, PeerError, Refused
 from farmd.base.files.handles import scoped
-from farmd.base.net.rpc import Line
-from farmd.base.net.rpc_format import Message
-from farmd.config.mirror.reader import Directory, MirrorConfig, save
-from farmd.findings.catalogue.agent import (
+from farmd.base.findings.catalogue.agent import (
     ARBITER_FAILED,
     ARBITER_NOT_CHANGED,
     COMPARISON_RUNNING,
@@ -35,8 +32,12 @@ from farmd.findings.catalogue.agent import (
     SEARCH_TIMED_OUT,
     STILL_PACKING,
 )
-from farmd.findings.catalogue.replica import DATA_PATH_FAILED, DATA_PATH_NOT_STARTED, SEE_LOG, SNAPSHOT_GONE
-from farmd.findings.catalogue.resync import SOURCE_UNREADABLE
+from farmd.base.findings.catalogue.replica import DATA_PATH_FAILED, DATA_PATH_NOT_STARTED, SEE_LOG, SNAPSHOT_GONE
+from farmd.base.findings.catalogue.resync import SOURCE_UNREADABLE
+from farmd.base.net.rpc import Line
+from farmd.base.net.rpc_format import Message
+from farmd.config.mirror.reader import Directory, MirrorConfig, save
+from farmd.files.copying.checksum import Difference, DifferenceKind, PassMode
 from farmd.mirror.activitylog import journal_file
 from farmd.mirror.connection.agent_calls import NO_OPTIONS
 from farmd.mirror.connection.control import MESSAGE_NAME, Control
@@ -86,7 +87,6 @@ from farmd.model.cluster.nodes import NodeId
 from farmd.model.mirror.arbiter import Claim, ClaimReason, Register, RegisterAnswer
 from farmd.model.mirror.generation import Generation
 from farmd.model.runtime.events import MirrorEventType
-from farmd.trees.checksum import Difference, DifferenceKind, PassMode
 from tests.raising import raises_variant
 from tests.unit.hurried_loop import in_hurried_loop
 

@@ -11,8 +11,8 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 
 from farmd.base.errors import Refused
+from farmd.base.findings.catalogue.agent import PEER_LACKS_ARBITER, PRIMARY_NEEDS_THIS_NODE
 from farmd.config.mirror.reader import MODULE_KEYS, Directory, MirrorConfig
-from farmd.findings.catalogue.agent import PEER_LACKS_ARBITER, PRIMARY_NEEDS_THIS_NODE
 from farmd.mirror.node.arbitration.readiness import FailoverCheck
 from farmd.mirror.node.monitors.no_primary import PrimaryMonitor
 from farmd.mirror.protocol.events import PeerSaid

@@ -25,13 +25,7 @@ import pytest
 
 from farmd.base.errors import BadRequest, FarmError, NotFound, PeerError
 from farmd.base.files.handles import scoped
-from farmd.base.net.rpc_format import answer_or_error
-from farmd.base.net.tls import unchecked
-from farmd.channel.keys import WITNESS, Keys, make, make_from_farm, node_name
-from farmd.config.farm.keyring import KeyRing
-from farmd.config.mirror.reader import FILE, Directory, MirrorConfig, check, load, save
-from farmd.daemon.mirrors.registers import prepare_mirror_keys
-from farmd.findings.catalogue.agent import (
+from farmd.base.findings.catalogue.agent import (
     KEYS_OF_ANOTHER_NODE,
     MIRROR_CERTIFICATE_UNSIGNED,
     MIRROR_KEY_FILE_UNUSABLE,
@@ -39,11 +33,20 @@ from farmd.findings.catalogue.agent import (
     PEER_NOT_REACHED,
     REGISTER_UNREADABLE,
 )
-from farmd.findings.catalogue.directories import MIRROR_STILL_RUNS, MIRROR_WAS_REMOVED
-from farmd.findings.catalogue.mirror_settings import MIRROR_EXISTS, MIRROR_PORT_HELD
-from farmd.findings.catalogue.registers import WITNESS_HAS_OTHER_KEYS
-from farmd.findings.catalogue.replica import RECORD_DAMAGED
-from farmd.findings.catalogue.tools import FOLDER_EXISTS
+from farmd.base.findings.catalogue.directories import MIRROR_STILL_RUNS, MIRROR_WAS_REMOVED
+from farmd.base.findings.catalogue.mirror_settings import MIRROR_EXISTS, MIRROR_PORT_HELD
+from farmd.base.findings.catalogue.registers import WITNESS_HAS_OTHER_KEYS
+from farmd.base.findings.catalogue.replica import RECORD_DAMAGED
+from farmd.base.findings.catalogue.tools import FOLDER_EXISTS
+from farmd.base.net.rpc_format import answer_or_error
+from farmd.base.net.tls import unchecked
+from farmd.cluster.node_tls.keys import WITNESS, Keys, make, make_from_farm, node_name
+from farmd.config.farm.keyring import KeyRing
+from farmd.config.mirror.reader import FILE, Directory, MirrorConfig, check, load, save
+from farmd.control.revisions.files import ClusterFiles
+from farmd.control.revisions.rekeying import KeyStep, apply_key_step
+from farmd.daemon.mirrors.registers import prepare_mirror_keys
+from farmd.files.copying.checksum import Options, PassMode
 from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
 from farmd.mirror.datapath import directories
 from farmd.mirror.node.arbitration.arbiters import OperatorArbiter, StoreArbiter
@@ -63,9 +66,6 @@ from farmd.registers.server import RegisterServer
 from farmd.registers.voter import VoterAsk
 from farmd.registers.voter_disk import ALONE, VoterDisk, voter_set_for_registers
 from farmd.registers.voters import VoterConnections, VotersStore, _VoterConnection
-from farmd.revisions.files import ClusterFiles
-from farmd.revisions.rekeying import KeyStep, apply_key_step
-from farmd.trees.checksum import Options, PassMode
 from tests.raising import raises_variant
 from tests.unit.waiting import in_background, until
 

@@ -4,7 +4,7 @@
 import asyncio
 import socket
 
-from farmd.channel.keys import Keys, make
+from farmd.cluster.node_tls.keys import Keys, make
 from farmd.config.mirror.reader import MODULE_KEYS, Directory, MirrorConfig
 from farmd.mirror.connection.peer import MirrorPeer
 

@@ -10,9 +10,9 @@ from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
+from farmd.base.findings.catalogue.agent import PEER_FAILED
+from farmd.base.findings.catalogue.resync import PASS_FAILED
 from farmd.config.mirror.reader import Directory, MirrorConfig
-from farmd.findings.catalogue.agent import PEER_FAILED
-from farmd.findings.catalogue.resync import PASS_FAILED
 from farmd.mirror.node import status
 from farmd.mirror.node.local.worker_calls import PassEnded
 from farmd.mirror.node.peer_messages import TargetEnded

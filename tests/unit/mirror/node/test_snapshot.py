@@ -7,8 +7,8 @@ import errno
 
 import pytest
 
+from farmd.base.findings.catalogue.resync import UNDO_LOG_LACKS_ROOM
 from farmd.config.mirror.reader import Directory, MirrorConfig
-from farmd.findings.catalogue.resync import UNDO_LOG_LACKS_ROOM
 from farmd.mirror.datapath import guard_mounts
 from farmd.mirror.node.local.snapshot import ReplicaSnapshot
 from tests.support.mirror.core import MIRROR, RECORD

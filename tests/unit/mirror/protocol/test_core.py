@@ -8,7 +8,7 @@ from unittest.mock import ANY
 
 import pytest
 
-from farmd.findings.catalogue.roles import (
+from farmd.base.findings.catalogue.roles import (
     ARBITER_IS_BEHIND,
     ARBITER_IS_NEW,
     ARBITER_REMEMBERS,
@@ -26,7 +26,7 @@ from farmd.findings.catalogue.roles import (
     SUCCESSOR_LOST,
     WRONG_ROLE,
 )
-from farmd.findings.finding import FindingKind
+from farmd.base.findings.finding import FindingKind
 from farmd.mirror.protocol import refusals
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.commands import (

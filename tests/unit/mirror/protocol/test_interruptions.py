@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from farmd.findings.catalogue.roles import REPLICA_STALE, WRONG_ROLE
+from farmd.base.findings.catalogue.roles import REPLICA_STALE, WRONG_ROLE
 from farmd.mirror.protocol.commands import Disconnect, MarkEverything, RequestDone, StartServing
 from farmd.mirror.protocol.core import MirrorCore
 from farmd.mirror.protocol.events import (

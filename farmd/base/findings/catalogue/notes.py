@@ -1,0 +1,18 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Notes: what a cluster that works still lacks. `status` shows them apart from the problems."""
+
+from farmd.base.findings.finding import warning
+
+NO_BACKUP = warning(
+    "no-backup",
+    "the data of {names} have no backup",
+    "Add [backup] to a mirror's module{has_uploads:?, for uploads with shared = true}, or name them in "
+    "`backed_up_elsewhere` in farm.toml",
+    runbook="backup-restore",
+)
+NOBODY_TOLD = warning(
+    "nobody-told",
+    "nobody would be told of a problem, as root gets no mail from {mute_nodes}",
+    "Name a recipient under [notify] in farm.toml, or install a mail server. With other monitoring, write mail = []",
+    runbook="monitoring",
+)

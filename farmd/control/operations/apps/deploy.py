@@ -1,0 +1,277 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The operation that deploys or rolls back an application.
+
+1. The modules get what the new release needs. 2. The files go from node to node, as in any deployment. 3. The modules
+lose what only the old release needed. After a failure in 1 or 2 the modules get their former texts, so a first
+deployment leaves nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
+
+from farmd.base.errors import FarmError, reason
+from farmd.base.findings.catalogue import applications as findings
+from farmd.base.findings.catalogue.releases import ARCHIVE_NOT_UNPACKED
+from farmd.base.phrases import listed
+from farmd.config.app.reader import parse_app, read_app_text
+from farmd.config.app.values import APP_FILE, Instances
+from farmd.config.module.proxy_text import PROXY_MODULE
+from farmd.control.operations import clock
+from farmd.control.operations.apps.modules import await_removal, change_modules, living_nodes
+from farmd.control.operations.apps.plan import AppPlan, module_texts, plan_release, release_file
+from farmd.control.operations.archive import remove_unpacked, unpack
+from farmd.control.operations.clients import Clients
+from farmd.control.operations.deploy import KIND as RELEASE_KIND
+from farmd.control.operations.deploy import release_plan, run_release_order
+from farmd.control.operations.planning import member_status, serving_nodes
+from farmd.control.operations.progress import Progress, Steps, run, uninterrupted, wait
+from farmd.control.operations.runner import OperationKind, Run
+from farmd.control.operations.sync import sync
+from farmd.model.plans import ChangePlan, PlanStep
+from farmd.model.rolling import START_S, ReleaseOrder
+from farmd.modules.apps import layout
+from farmd.modules.apps.review import review_release
+from farmd.modules.apps.translation import module_changes, module_values
+
+_FOLDER_S = 60
+_STAYS_S = 3.0
+"""A worker that cannot load its code mostly ends within this time."""
+
+
+@dataclass(frozen=True, slots=True)
+class AppOrder:
+    """A release for the application `name`: the folder `release.source`, or for a rollback `release.version`."""
+
+    name: str
+    release: ReleaseOrder
+    """Its `paths` and `owner` are ignored. Nobody but root may be able to write to its `source`."""
+    vip: str = ""
+    """For the proxy, if the cluster has none."""
+    is_restricted: bool = False
+    """The application must exist, and the release may name only hosts that it has already."""
+    archive: str = ""
+    """An uploaded file to unpack, in place of `release.source`. farmd deletes the file's folder afterwards."""
+
+
+@dataclass(slots=True)
+class AppState:
+    """How far the deployment has changed the modules."""
+
+    former: dict[str, str] = field(default_factory=dict)
+    """The module.toml that each changed module had before; "" if it did not exist."""
+    new_modules: list[str] = field(default_factory=list)
+    """The verdict leaves these out while the deployment runs."""
+
+
+AppRun = Run[AppOrder, AppState]
+
+
+def _deploy(deployment: AppRun) -> Steps[None]:
+    """Carry out the order of `deployment`. A failure or Ctrl-C before the release is published undoes it all."""
+    cluster, order = deployment.cluster, deployment.order
+    if order.archive:
+        order = _with_unpacked_archive(order)
+    try:
+        plan = _plan_modules(cluster, order)
+        changed = {**plan.before_files, **plan.after_files}
+        deployment.state.former = {module: plan.modules.get(module, "") for module in changed}
+        deployment.state.new_modules = [module for module in changed if module not in plan.modules]
+        deployment.save()
+        try:
+            last = yield from _release(cluster, order, plan)
+        except (FarmError, KeyboardInterrupt):
+            try:
+                with uninterrupted():
+                    yield from _undo(deployment)
+            except FarmError as error:  # The first error is the one to mend.
+                text = f"the modules are not restored: {error.cause}. Run `farmctl deploy --abort` later"
+                yield Progress("back", text, kind="warning")
+            raise
+        with uninterrupted():
+            yield from change_modules(cluster, plan.after_files)
+        deployment.state = AppState()
+        if last.outcome and not plan.has_release:
+            yield Progress("served", f"{order.name} answers for {listed(plan.app.hosts)}", kind="result")
+        yield last
+    finally:
+        if order.release.is_unpacked:
+            remove_unpacked(order.release.source)
+
+
+def _with_unpacked_archive(order: AppOrder) -> AppOrder:
+    """Unpack the archive of `order` beside it, and return the order for those files. Raises FarmError."""
+    archive = Path(order.archive)
+    try:
+        with archive.open("rb") as stream:
+            folder, _ = unpack(stream, archive.parent)
+    except OSError as error:
+        raise ARCHIVE_NOT_UNPACKED.error(folder=archive.parent, cause=reason(error)) from error
+    return replace(order, release=replace(order.release, source=str(folder), is_unpacked=True))
+
+
+def _plan(cluster: Clients, order: AppOrder) -> ChangePlan:
+    """Return the plan of `order`. farmd cannot read the release, so the first step reviews it."""
+    if order.release.action == "rollback":
+        _earlier_app_text(cluster, order)
+    status = member_status(cluster)
+    plan = release_plan(status, order.release, order.name, serving_nodes(status))
+    review = PlanStep("review", f"Check {APP_FILE}, and give the modules of {order.name} what the release needs")
+    return ChangePlan(plan.what, (review, *plan.steps), plan.risks)
+
+
+def _earlier_app_text(cluster: Clients, order: AppOrder) -> str:
+    if not (text := release_file(cluster, order.name, order.release.version)):
+        raise findings.NO_EARLIER_RELEASE.error(application=order.name)
+    return text
+
+
+def _plan_modules(cluster: Clients, order: AppOrder) -> AppPlan:
+    """Read the `farm-app.toml` of the release in `order`, and plan its modules. Raises FarmError for any mistake."""
+    if order.release.action == "rollback":
+        text = _earlier_app_text(cluster, order)
+    else:
+        text = read_app_text(Path(order.release.source))
+    app = parse_app(text)
+    if app.name != order.name:
+        raise findings.APPLICATION_NOT_PERMITTED.error(application=order.name, cause=f"{APP_FILE} names {app.name}")
+    if order.is_restricted:
+        present = module_values(module_texts(cluster).get(order.name, ""))
+        if "application" not in present:
+            raise findings.APPLICATION_NOT_PERMITTED.error(application=order.name, cause="it does not exist yet")
+        if new_hosts := [host for host in app.hosts if host not in present["site"]["hosts"]]:
+            cause = f"it does not have the host name {listed(new_hosts)} yet"
+            raise findings.APPLICATION_NOT_PERMITTED.error(application=order.name, cause=cause)
+    if order.release.action != "rollback":
+        review_release(app, Path(order.release.source))
+    return plan_release(cluster, text, vip=order.vip)
+
+
+def _release(cluster: Clients, order: AppOrder, plan: AppPlan) -> Steps[Progress]:
+    """Add to the modules what `plan` needs, and take all nodes to the release. Return the last step, unyielded."""
+    yield from change_modules(cluster, plan.before_files)
+    if not plan.has_release:
+        path = str(layout.folder(order.name))
+        yield Progress("folder", f"making the user {layout.user(order.name)} and {path} on all nodes")
+        yield from clear_folder(cluster, order.name, path)
+    paths, owner = [str(layout.folder(order.name))], layout.user(order.name)
+    is_rollback = order.release.action == "rollback"
+    steps = run_release_order(cluster, replace(order.release, paths=paths, owner="" if is_rollback else owner))
+    last = yield from without_last(steps)
+    if plan.is_new and any(worker.instances is Instances.ONE for worker in plan.app.workers):
+        yield from _await_workers(cluster, order.name)
+    return last
+
+
+def without_last(steps: Steps[None]) -> Steps[Progress]:
+    """Yield `steps` except the one that has the outcome, and return that. An interrupt is passed on to `steps`."""
+    last = Progress("done", "")
+    interrupt: BaseException | None = None
+    while True:
+        try:
+            progress = next(steps) if interrupt is None else steps.throw(interrupt)
+        except StopIteration:
+            return last
+        interrupt = None
+        if progress.outcome:
+            last = progress
+            continue
+        try:
+            yield progress
+        except (FarmError, KeyboardInterrupt) as error:
+            interrupt = error
+
+
+def clear_folder(cluster: Clients, name: str, path: str, only: Collection[str] = ()) -> Steps[None]:
+    """Give the shared `path` of the application `name` an empty version, and wait until each living node has it.
+
+    With `only`, just this node and those count.
+    """
+    steps = run(sync(cluster, "clear", [path], accept=["stale"], note="empty, before the first release"))
+    version = steps[-1]["values"]["version"]
+    causes: dict[str | None, str] = {}
+
+    def has_folder(node: str | None) -> bool:
+        """Return whether `node` has the empty version, and note its reason if not."""
+        for shared_path in cluster.on(node).client().sync().data["paths"]:
+            if shared_path["path"] == path:
+                causes[node] = shared_path["cause"]
+                return (shared_path["version"], shared_path["state"]) == (version, "current")
+        return False
+
+    for node in (node for node in living_nodes(cluster) if node is None or not only or node in only):
+        if not (yield from wait(partial(has_folder, node), _FOLDER_S, what=f"{path} on {node or 'this node'}")):
+            values = {"node": node or "this node", "cause": causes.get(node, "")}
+            raise findings.APPLICATION_NOT_EVERYWHERE.error(application=name, within_s=_FOLDER_S, **values)
+
+
+def _await_workers(cluster: Clients, name: str) -> Steps[None]:
+    """Wait until some node runs the jobs module of the new application `name` for a while. Raises FarmError."""
+    module, nodes = layout.jobs_module(name), living_nodes(cluster)
+    seen_s: dict[tuple[str | None, ...], float] = {}
+    cause = "no node has started them"
+    worker_check = f"service.{layout.unit(name, 'worker-')}"
+
+    def runs_steadily() -> bool:
+        """Return whether the same processes have passed all checks of the module on one node for `_STAYS_S`."""
+        nonlocal cause
+        for node in nodes:
+            data = cluster.on(node).client().module(module).data
+            workers = [check for check in data["checks"] if check["resource"].startswith(worker_check)]
+            failing = [check["text"] for check in workers if check["state"] != "up"]
+            cause = data["trouble"] or next(iter(failing), cause)
+            if data["serving"] and not failing:
+                start = (node, data["since"], *(check["text"] for check in workers))  # A text names its process.
+                if clock.now_s() - seen_s.setdefault(start, clock.now_s()) > _STAYS_S:
+                    return True
+        return False
+
+    if not (yield from wait(runs_steadily, START_S, what=f"the workers of {name}", every_s=0.5)):
+        raise findings.WORKER_DOES_NOT_START.error(application=name, cause=cause)
+
+
+def _undo(deployment: AppRun) -> Steps[None]:
+    """Make the modules fit the release that is published after a failure, and remove a new application.
+
+    If that fails, too, the state stays, so `farmctl deploy --abort` can try again.
+    """
+    cluster, order, former = deployment.cluster, deployment.order, dict(deployment.state.former)
+    if former.get(PROXY_MODULE) == "" and _has_other_site(cluster, order.name):
+        del former[PROXY_MODULE]  # This deployment has added it, and a site that came later needs it.
+    if former.get(order.name) == "":
+        with suppress(FarmError):  # Else the nodes keep its files.
+            if order.name in module_texts(cluster) and release_file(cluster, order.name):
+                run(sync(cluster, "clear", [str(layout.folder(order.name))]))
+        yield from change_modules(cluster, dict(sorted(former.items(), reverse=True)))
+        yield from await_removal(order.name)
+        yield Progress("removed", f"{order.name} is removed again", kind="remark")
+    elif former:
+        # The operation may have been cut off after the commit, so the published file decides.
+        text = release_file(cluster, order.name)
+        modules = {name: module_text for name, module_text in (module_texts(cluster) | former).items() if module_text}
+        yield from change_modules(cluster, former | (module_changes(parse_app(text), modules) if text else {}))
+    deployment.state = AppState()
+    if order.release.is_unpacked:
+        remove_unpacked(order.release.source)
+
+
+def _has_other_site(cluster: Clients, name: str) -> bool:
+    return any("site" in module_values(text) for module, text in module_texts(cluster).items() if module != name)
+
+
+KIND = OperationKind(
+    AppOrder,
+    AppState,
+    _deploy,
+    what=lambda order: f"{'rollback' if order.release.action == 'rollback' else 'deployment'} of {order.name}",
+    command="deploy",
+    check=lambda order: RELEASE_KIND.check(order.release),
+    plan=_plan,
+    undo=_undo,
+    goes_on=False,
+    owns_modules=True,
+)

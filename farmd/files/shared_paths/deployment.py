@@ -1,0 +1,193 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The files' side of `farmctl deploy`: makes a folder the next version, and stages that on all nodes."""
+
+from __future__ import annotations
+
+import grp
+import os
+import pwd
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+from farmd.base.errors import reason
+from farmd.base.files import checkout
+from farmd.base.files.links import real_path
+from farmd.base.findings.catalogue.releases import NO_SUCH_OWNER
+from farmd.base.findings.catalogue.sync import (
+    DEPLOY_BEFORE_SYNC,
+    NO_SUCH_VERSION,
+    NOT_A_RELEASE,
+    NOT_SHARED,
+    SYNC_PATH_UNFIT,
+)
+from farmd.config.shared_paths import overlap
+from farmd.files.shared_paths import trees
+from farmd.files.shared_paths.agent_calls import SyncRequest
+from farmd.files.shared_paths.application_data import app_of, app_text, with_confined_mark
+from farmd.files.shared_paths.changes import Changes, readable
+from farmd.files.shared_paths.coordinator import LOCK_S, CommitCoordinator, NodeStep
+from farmd.files.shared_paths.in_use import below
+from farmd.files.shared_paths.manifest import Manifest
+from farmd.files.shared_paths.node import SharedTree, SyncNode, SyncWork
+from farmd.files.shared_paths.publication import report_changes
+from farmd.files.shared_paths.recording import TreeRecorder
+from farmd.files.shared_paths.stack_images import stack_text
+from farmd.files.shared_paths.turns import SteeredTurns
+
+
+class ReleaseJob:
+    """One deployment. Its methods raise FarmError."""
+
+    def __init__(self, node: SyncNode, request: SyncRequest, on_step: NodeStep) -> None:
+        self._node = node
+        self._request = request
+        self._tree, self._site = _target(node, request.paths[0] if request.paths else "")
+        self._all = CommitCoordinator(node, [self._tree], request, on_step)
+        self.turns = SteeredTurns(on_step)
+
+    def compare(self) -> None:
+        """Report what `deploy` would change, and change nothing."""
+        with self._node.locked(SyncWork.LOOKING, LOCK_S), self._all.transaction:
+            manifest, _ = self._record_release()
+            if self._tree.has_app_file:
+                with self._node.failing(self._tree.path):
+                    self._node.refuse_unprotected_data(self._tree, manifest, self._all.report)
+
+    def deploy(self) -> None:
+        """Stage the release on all nodes, and then switch them as the rolling operation commands through `turns`.
+
+        Blocks until that operation commits or aborts. Nothing is staged if the release equals the current version.
+        """
+        nodes = self._all
+        with nodes.locked():
+            nodes.is_stale(self._tree)
+            manifest, changes = self._record_release()
+            if changes:
+                version = nodes.next_release(self._tree, changes, [self._site])
+                if self._tree.has_app_file:
+                    with self._node.failing(self._tree.path):
+                        version = replace(version, has_migration=bool(app_of(manifest).migrate), is_new_release=True)
+                nodes.transaction.take(self._tree, version, manifest, self._site)
+                nodes.offer(self._tree, version, manifest, self._site)
+            if nodes.prepare():
+                self.turns.follow(nodes, nodes.run_checks())
+
+    def clear(self) -> None:
+        """Publish an empty version of an application's path, to which its first deployment can go back.
+
+        That also ends the releases of an earlier application of the same name.
+        """
+        node, nodes, tree = self._node, self._all, self._application_tree()
+        with nodes.locked():
+            node.refresh(tree, scan=True)
+            with node.failing(tree.path):
+                tree.live.locate()
+            manifest = nodes.transaction.record(tree, tree.live.real, TreeRecorder.empty)
+            version = nodes.next_version(tree, {}, [""])
+            nodes.transaction.take(tree, version, manifest, "")
+            nodes.offer(tree, version, manifest, "")
+            nodes.prepare()
+            nodes.conclude(nodes.commit())
+
+    def describe(self) -> None:
+        """Report the `farm-app.toml` of the requested version of an application, or of its current one for 0.
+
+        Of a stack it is the `stack.json`. The text is "" if that version has no such file, or there is none at all.
+        """
+        node, tree, number = self._node, self._application_tree(), self._request.version
+        with node.locked(SyncWork.LOOKING, LOCK_S):
+            node.tidy(tree)
+            self._all.is_stale(tree)
+            record = node.ledger[tree.path]
+            versions = [version for version in record.history if number in (0, version.number)]
+            if number and not versions:
+                raise NO_SUCH_VERSION.error(version=number, previous=False, path=tree.path, me=node.me)
+            with node.failing(tree.path):
+                read = stack_text if tree.config.engine else app_text
+                text = read(tree.store.manifest(record, versions[-1])) if versions else ""
+        self._all.report("app-file", text=text)
+
+    def _application_tree(self) -> SharedTree:
+        """Return the requested tree. Raises FarmError unless it is an application's."""
+        if not self._tree.config.application:
+            known = [tree.path for tree in self._node.trees.values() if tree.config.application]
+            raise NOT_SHARED.error(path=self._tree.path, known=known)
+        return self._tree
+
+    def _record_release(self) -> tuple[Manifest, Changes]:
+        node = self._node
+        tree = self._tree
+        node.refresh(tree, scan=tree.live.is_blind)
+        if (base := node.current(tree)) is None:
+            raise DEPLOY_BEFORE_SYNC.error(path=tree.path)
+        if (loss := tree.live.loss(node.ledger[tree.path])) and not tree.config.application:
+            raise SYNC_PATH_UNFIT.error(path=tree.path, state=loss, me=node.me)
+        with node.failing(tree.path):
+            source = self._source()
+            left_out = self._left_out(source)
+            owner = _owner(self._request.owner, node.me)
+
+            def read(files: TreeRecorder) -> Manifest:
+                release = files.release(base, self._site, owner, left_out)
+                return with_confined_mark(release, base) if tree.has_app_file else release
+
+            manifest = self._all.transaction.record(tree, source, read)
+            changes = manifest.changes_since(base)
+        report_changes(self._all.report, tree, changes, is_first=False)
+        return manifest, changes
+
+    def _source(self) -> Path:
+        """Return the real path of the folder to deploy. Raises FarmError if it is missing or overlaps the site."""
+        requested = self._request.source
+        try:
+            source = real_path(Path(requested))
+        except OSError as error:
+            raise NOT_A_RELEASE.error(source=requested, cause=reason(error)) from error
+        if not os.path.isabs(requested) or not source.is_dir():
+            cause = f"{self._node.me} has no such directory"
+        elif overlap(source, self._tree.live.real):
+            cause = f"it overlaps {self._tree.path}, which clients are served from"
+        else:
+            return source
+        raise NOT_A_RELEASE.error(source=requested, cause=cause)
+
+    def _left_out(self, source: Path) -> set[str]:
+        """Report and return the names in `source` that are not for the nodes. Raises FarmError if no other remains."""
+        left_out = set() if self._request.is_exact else checkout.left_out(source)
+        if left_out:
+            self._all.report("left-out", names=sorted(map(readable, left_out)))
+        remaining = (name for name in os.listdir(source) if name not in left_out)
+        is_empty = all(trees.is_excluded(self._tree.live.patterns, name) for name in remaining)
+        if is_empty and "empty" not in self._request.accept:
+            raise NOT_A_RELEASE.error(source=self._request.source, cause="it is empty, so it would erase the site")
+        return left_out
+
+
+def _owner(given: str, me: str) -> tuple[str, str] | None:
+    """Parse `USER` or `USER:GROUP` in `given` into the names of a local user and group; None for "".
+
+    The group defaults to the user's own. Raises FarmError, which names this node as `me`, if one does not exist.
+    """
+    if not given:
+        return None
+    user, _, group = given.partition(":")
+    try:
+        own_gid = pwd.getpwnam(user).pw_gid
+    except (KeyError, ValueError):
+        raise NO_SUCH_OWNER.error(me=me, kind="user", name=repr(user)) from None
+    try:
+        return user, (grp.getgrnam(group) if group else grp.getgrgid(own_gid)).gr_name
+    except (KeyError, ValueError):
+        raise NO_SUCH_OWNER.error(me=me, kind="group", name=repr(group or own_gid)) from None
+
+
+def _target(node: SyncNode, target: str) -> tuple[SharedTree, str]:
+    """Return the shared tree that holds the path `target`, and the target's name in it. Raises FarmError."""
+    for tree in node.trees.values():
+        for top in (Path(tree.path), tree.live.place):
+            with suppress(ValueError):
+                site = below(Path(os.path.normpath(target)), top)
+                if not trees.is_excluded(tree.live.patterns, site):
+                    return tree, site
+    raise NOT_SHARED.error(path=target, known=list(node.trees))

@@ -1,0 +1,99 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`farmctl deploy` and `rollback` for an application: a folder that has a `farm-app.toml`."""
+
+from __future__ import annotations
+
+import shlex
+from contextlib import ExitStack
+from dataclasses import replace
+from functools import partial
+from ipaddress import ip_address
+from pathlib import Path
+
+from farmd.base.files.checkout import commit_note
+from farmd.base.findings.catalogue.applications import APPLICATION_OPTION_UNFIT, BAD_APPLICATION_VIP
+from farmd.base.places import DEFAULT_CONFIG
+from farmd.base.terminal import printable
+from farmd.client import Client
+from farmd.config.app.reader import parse_app, read_app_text
+from farmd.config.app.values import APP_FILE
+from farmd.config.upload_folders import application_uploads
+from farmd.control.operations import archive, follower
+from farmd.control.operations.apps.deploy import AppOrder
+from farmd.control.operations.apps.plan import plan_release, show_plan
+from farmd.control.operations.apps.working_copy import copy_release
+from farmd.control.operations.progress import Steps
+from farmd.control.operations.sync import left_out_text
+from farmd.interfaces.cli.cluster.firewall import offer_for_module
+from farmd.interfaces.cli.output import print_note
+from farmd.interfaces.cli.release_plan import show_release_plans
+from farmd.interfaces.cli.remote_deploy import deploy_remotely
+from farmd.interfaces.cli.session import Session
+from farmd.model.plans import ChangePlan
+from farmd.model.rolling import APP_CHECK_S, ReleaseOrder
+from farmd.modules.apps.translation import module_values
+
+_KIND = "application"
+
+
+def deploy_application(
+    session: Session, release: ReleaseOrder, vip: str, *, yes: bool, remote: Client | None = None
+) -> None:
+    """Deploy the application in the folder `release.source`, and print the progress. Raises FarmError.
+
+    A folder that `release.is_unpacked` is deleted in any case. `vip` is for a new proxy. With `yes`, ports are
+    opened in the firewalls without asking. With `remote`, the release is uploaded to that node.
+    """
+    folder = Path(release.source)
+    with ExitStack() as cleanup:
+        if release.is_unpacked:
+            cleanup.callback(archive.remove_unpacked, release.source)
+        _refuse_bad_options(release, vip)
+        text = read_app_text(folder)
+        path = Path(APP_FILE) if release.is_unpacked else folder / APP_FILE
+        app = parse_app(text, path)
+        if not release.is_unpacked:
+            copied = copy_release(folder, is_built_on_nodes=bool(app.prepare), uploads=app.uploads)
+            cleanup.callback(archive.remove_unpacked, str(copied.folder))
+            if copied.left_out:
+                print_note(left_out_text(copied.left_out, is_whole=session.is_dry_run))
+            note = release.note or commit_note(folder)
+            release = replace(release, source=str(copied.folder), note=note, is_unpacked=True)
+        if remote is not None:
+            session.follow(deploy_remotely(remote, app.name, release))
+            return
+        order = AppOrder(app.name, release, vip)
+        if session.is_dry_run:
+            show_release_plans(session, _review(session, order, text, path))
+        before = session.client().configuration().data["modules"]
+        cleanup.pop_all()  # The deployment may outlast farmctl, and removes the files itself.
+    session.follow(follower.start(session, _KIND, order, partial(archive.remove_unpacked, release.source)))
+    for name in set(app.uploads).difference(module_values(before.get(app.name, "")).get("uploads", ())):
+        if any(path.is_file() and not path.name.startswith(".") for path in (folder / name).rglob("*")):
+            copy = shlex.join(["cp", "-a", f"{folder / name}/.", str(application_uploads(app.name) / name)])
+            print_note(printable(f"no deployment brings the files in {name}. To give them to all nodes: {copy}"))
+    for module, module_text in session.client().configuration().data["modules"].items():
+        if before.get(module) != module_text:
+            offer_for_module(session, DEFAULT_CONFIG, module, yes=yes)
+
+
+def _review(session: Session, order: AppOrder, text: str, path: Path) -> Steps[list[ChangePlan]]:
+    """Yield what `order` would change, whose `farm-app.toml` at `path` has `text`, and return its plan."""
+    yield from show_plan(session, plan_release(session, text, path, order.vip), order.release.source)
+    return [follower.plan(session, _KIND, order)]
+
+
+def roll_back_application(session: Session, name: str, release: ReleaseOrder) -> None:
+    """Take the application `name` back to `release.version`, with that version's commands, and print the progress."""
+    release = replace(release, force=True, check_timeout_seconds=APP_CHECK_S)
+    session.follow(follower.start(session, _KIND, AppOrder(name, release)))
+
+
+def _refuse_bad_options(release: ReleaseOrder, vip: str) -> None:
+    """Raise BadRequest if `release` has an owner, or `vip` is given and no address."""
+    if release.owner:
+        raise APPLICATION_OPTION_UNFIT.error(option="--owner", cause="an application has a user of its own")
+    try:
+        ip_address(vip or "::")
+    except ValueError:
+        raise BAD_APPLICATION_VIP.error(option="--vip", cause=f"{printable(vip)!r} is not an IP address") from None
