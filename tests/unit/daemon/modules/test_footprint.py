@@ -94,6 +94,6 @@ def test_a_real_socket_of_another_control_group_at_the_modules_port_is_an_error(
     assert codes(other) == [f"foreign-listener {other.path.name}"]
 
 
-def test_a_stray_file_is_a_warning_and_one_in_a_tablespace_is_an_error():
+def test_a_stray_file_is_a_risk_and_one_in_a_tablespace_also_forbids_a_move():
     found = [unmirrored_finding([file], ["/srv/db"], ["/srv/ts"]) for file in ("/srv/export/t.csv", "/srv/ts/5/16415")]
-    assert [one.kind.severity for one in found] == ["warning", "error"]
+    assert [one.kind.severity for one in found] == ["data-risk", "error"]

@@ -139,7 +139,7 @@ def test_data_outside_of_the_mirror_are_an_error_and_keep_the_module_where_they_
     share = PairReadiness(replace(config, pair=replace(pair, works_in="")), AsyncMock(), nodes, "node2", Mock())
     monkeypatch.setattr(share, "_outdated", AsyncMock(return_value=None))
     asyncio.run(share.refuse_unfit_peer())
-    assert (share.finding and share.finding.kind.severity) == ("warning" if has_data else None)
+    assert (share.finding and share.finding.kind.severity) == ("data-risk" if has_data else None)
 
 
 def test_the_error_about_a_dropped_tablespace_stays_until_a_checkpoint(monkeypatch: pytest.MonkeyPatch) -> None:
