@@ -100,7 +100,8 @@ class LocalRoutes(Controller):
         )
         if self._done is None or (self._rules and (wanted != self._done or time.monotonic() >= self._due_s)):
             await self._set_routes(*wanted)
-            self._done, self._due_s = wanted, time.monotonic() + _AGAIN_S
+            # After a failure, programs here are refused by this node instead of reaching the other one.
+            self._done, self._due_s = wanted, time.monotonic() + (0 if self._error else _AGAIN_S)
         return StepResult(again_s=None if self._rules else UNTIL_WOKEN)
 
     async def _set_routes(self, is_here: Mapping[str, bool], way: WayOut) -> None:

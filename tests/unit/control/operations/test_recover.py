@@ -54,7 +54,7 @@ def status_of(me, up):
     away = [node for node in NODES if node not in up]
     members = [
         {"name": node, "self": node == me, "voter": True, "groups": [], "state": "up" if node in up else "failed"}
-        | {"role": "witness" if node == "node3" else "node"}
+        | {"role": "witness" if node == "node3" else "node", "last_heard_seconds": 0.0}
         for node in NODES
     ]
     status = {"farm": "f", "view": {"epoch": 1, "started": True}, "members": members, "rules": [], "groups": []}

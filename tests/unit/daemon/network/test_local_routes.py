@@ -7,9 +7,11 @@ import asyncio
 import queue
 from collections.abc import Collection
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
+from farmd.base.errors import KernelError
 from farmd.daemon.network.local_routes import LocalRoutes
 from farmd.host.vips import local_routes
 from farmd.host.vips.local_routes import WayOut
@@ -49,3 +51,16 @@ async def test_only_a_module_that_is_known_to_run_elsewhere_is_led_out(monkeypat
         engine.vips_at = spare
         modules.wake()
         assert await told() == ([], [], spare)
+
+
+async def test_routes_that_the_kernel_has_refused_are_set_at_the_next_step(monkeypatch):
+    follow = Mock(side_effect=[KernelError("routes", "too many open files", "See `dmesg`"), None])
+    monkeypatch.setattr(local_routes, "follow", follow)
+    config = replace(farms.config(), groups=(Group(0, "default"), Group(1, "db")), rules=(WEB, DB))
+    routes = LocalRoutes(config, {"db"}, FakeEngine(), None, lambda *_: None)
+    routes.set_is_here("db", False)
+
+    for _ in range(3):
+        await routes.poll()
+
+    assert [call.args[0] for call in follow.call_args_list] == [[DB], [DB]]
