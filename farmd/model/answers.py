@@ -340,7 +340,6 @@ class ModuleData(TypedDict):
     trial: NotRequired[TrialData]
     backup: NotRequired[BackupData]
     paused: NotRequired[bool]
-    """Only for a single module of mode mirror: a digest of each file that must be the same on its other node."""
     at_boot: NotRequired[str]  # Whether it starts with this server: on, off, or auto, as it was before.
     takeover: NotRequired[str]  # `manual`: only a person moves it to its other node. Else `auto`.
     application: NotRequired[ApplicationPart]

@@ -16,8 +16,10 @@ from farmd.model.network.networks import PackedNetwork, split_networks
 _SCHEMA = """
 PRAGMA synchronous = EXTRA;
 CREATE TABLE IF NOT EXISTS changes (serial INTEGER PRIMARY KEY, at_ns, node, author, until_ns, networks);
+CREATE TABLE IF NOT EXISTS peers (name TEXT PRIMARY KEY, serial, addresses);
 CREATE TABLE IF NOT EXISTS peer_states (name TEXT PRIMARY KEY, serial, addresses, networks);
 """
+"""Only a file of release 43bfc5d9 has rows in `peers`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -210,4 +210,4 @@ def _bitmap(text: str) -> int:
 def _decode_warning(sentence: str, finding_data: Mapping[str, Any]) -> Finding:
     """Rebuild an engine's warning. After a downgrade its code may be unknown, and only its `sentence` can be shown."""
     kind = ENGINE_KINDS.get(finding_data["code"])
-    return kind(**finding_data["values"]) if kind else ENGINE_WARNING(cause=sentence, remedy="")
+    return kind(**finding_data["values"]) if kind else ENGINE_WARNING(cause=sentence)

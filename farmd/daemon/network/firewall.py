@@ -2,8 +2,8 @@
 """Checks whether the firewall of another node lets clients in.
 
 This covers what `service_probes` cannot: the ports of a database on its standby, and nodes that nobody probes. Each
-server connects to the next server's own address, to find ports whose packets are dropped. It
-also asks the previous server what that server found out about this one.
+server connects to the next server's own address, to find ports whose packets are dropped. It also asks the previous
+server what that server found out about this one.
 
 A firewall may also reject clients. From outside that looks like a service that listens only on the VIP. So the server
 itself decides: it is a firewall if the port refuses the other server, but accepts the server's own connection.

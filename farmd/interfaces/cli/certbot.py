@@ -45,7 +45,7 @@ from farmd.model.sync import CONSOLE_LINK
 _PROXIES_S = 3.0
 """Each farmd looks for new tokens once a second, and hands them to its HAProxy."""
 _HOOK = "farmctl cluster certbot --hook"
-"""certbot stores this with each certificate. Another spelling needs a migration: see `sync.certbot_hooks`."""
+"""certbot stores this with each certificate. Another spelling needs a migration: see `shared_paths.certbot_hooks`."""
 _OWN_AUTHENTICATOR = re.compile(r"-a$|--authenticator|--dns-|--manual-auth-hook")
 _NAMES_DOMAINS = re.compile(r"-[dc]|--(domain|cert-name|csr|config(=|$))")
 _DEPLOYMENT_S = 1800.0

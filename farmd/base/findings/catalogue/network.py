@@ -114,4 +114,4 @@ STATE_DISK_FULL = warning(
 
 # ---- the engine ----
 
-ENGINE_WARNING = warning("engine-warning", "{cause}", "{remedy}", runbook="node-unhealthy")
+ENGINE_WARNING = warning("engine-warning", "{cause}", "", runbook="node-unhealthy")

@@ -12,7 +12,6 @@ from dataclasses import replace
 from ipaddress import ip_address
 
 from farmd.base.findings.catalogue.engine import NO_REAL_TIME
-from farmd.base.findings.catalogue.network import ENGINE_WARNING
 from farmd.base.net.codec import from_json, to_json
 from farmd.cluster.engine.report import EngineReport, PeerReport
 from farmd.cluster.protocol.values.binary import read_voter_set, voter_set_text
@@ -96,7 +95,7 @@ WRITTEN = (
 PEER = PeerReport(TWO, MemberState.UP, 1, 2, 3, 4, (ConfigId(5),), (Unavailability.NOT_WELL,))
 REPORT = EngineReport(
     *(9, 10, BootId(11), "a", "serving", True, replace(VIEW, voter_set=NO_VOTER_SET, lease_ns=0), True, 12, 13),
-    *((Bitmaps(own=5),), (PEER,), (ENGINE_WARNING(cause="slow", remedy=""),), {"forged": 1}, {0: 14}),
+    *((Bitmaps(own=5),), (PEER,), (NO_REAL_TIME(cause="no right"),), {"forged": 1}, {0: 14}),
 )
 REPORTED = """
 {"at_ns": 9, "pid": 10, "boot": 11, "fingerprint": "a", "phase": "serving", "exclusive": true, "view": {"ballot": [7,
@@ -105,6 +104,7 @@ REPORTED = """
 "departures": [[], []]}, "started": true, "voters": null, "is_asking": false,
 "view_since_ns": 12, "deadline_ns": 13, "planes": [["eAFjZRgFIzkEAAwAAAY=", "eAFjYBgFIzkEAAIAAAE=",
 "eAFjYBgFIzkEAAIAAAE="]], "peers": [[2, "up", 1, 2, 3, 4, [5], [3], false]], "warnings": ["slow"],
+"findings": [{"code": "real-time-refused", "values": {"cause": "no right"}}],
 "dropped": {"forged": 1}, "missing": [[0, 14]], "founded": true}
 """
 

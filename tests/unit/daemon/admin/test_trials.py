@@ -33,6 +33,7 @@ from farmd.files.copying.native import PIECE_BYTES
 from farmd.host.launch import PlainProcesses
 from farmd.mirror.node.local.clone import DirectoryClone, ImageClone, check_room
 from farmd.mirror.sandbox.cause import cause_in
+from farmd.modules.kinds.choosing import workload_of
 from farmd.modules.machine import ModuleState, Readiness
 from tests.raising import raises_kind, raises_variant
 from tests.unit.hurried_loop import in_hurried_loop
@@ -74,6 +75,7 @@ class TrialStage(PlainProcesses):
         config.scripts.mkdir(parents=True, exist_ok=True)
         (config.scripts / "trial").write_text("#!/bin/sh\n")
         self.keeper = Mock(config=config, displayed_state=STANDBY, serving=False, machine=Mock(runs=False))
+        self.keeper.workload = workload_of(config)
         self.keeper.scripts.environment = {}
         self.keeper.first_mark = folder / "first"
         self.nodes = Mock(others=())

@@ -81,8 +81,7 @@ async def test_who_ordered_an_upgrade_at_the_console_is_told_how_it_ended(
 ) -> None:
     told: list[tuple[object, ...]] = []
     unit = SimpleNamespace(runs=False)
-    monkeypatch.setattr(systemd, "present", lambda: True)
-    monkeypatch.setattr(upgrade.systemd, "show", AsyncMock(return_value=unit))
+    monkeypatch.setattr(upgrade, "is_operation_running", lambda _: unit.runs)
     part = upgrade.PackageUpgrade(tmp_path, None, lambda *event: told.append(event))
     progress = tmp_path / "upgrade" / "progress"
     progress.parent.mkdir()

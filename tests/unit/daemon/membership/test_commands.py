@@ -56,7 +56,7 @@ async def test_a_drain_that_is_refused_here_goes_to_the_node_which_knows_its_mod
     ] == "node2 takes no new clients"
     assert [asked.args for asked in call.await_args_list] == [
         ("node2", "POST", "/v1/plans/members/node2/drain", {}),
-        ("node2", "POST", "/v1/members/node2/drain", {"reason": "fan"}),
+        ("node2", "POST", "/v1/members/node2/drain", {"reason": "fan", "owner": ""}),
     ]
 
     call.side_effect = _SILENT

@@ -4,11 +4,10 @@
 from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, MagicMock
-from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-from farmd.base.errors import FarmError, NotFound, PeerError
+from farmd.base.errors import FarmError, PeerError
 from farmd.cluster.protocol.values.requests import Drain
 from farmd.daemon.farm_backend import DaemonBackend
 from farmd.daemon.membership.drain_owners import DrainOwners
@@ -22,10 +21,10 @@ NAMES = ("node1", "node2", "node3")
 
 
 class Cluster:
-    """Three daemons' backends and notes around one view. The `older` nodes have only their events."""
+    """Three daemons' backends and notes around one view."""
 
-    def __init__(self, folder, older=()):
-        self.folder, self.older, self.silent, self.drained = folder, older, set(), set()
+    def __init__(self, folder):
+        self.folder, self.silent, self.drained = folder, set(), set()
         self.config = farms.config(folder)
         self.engine = FakeEngine()
         self.engine.report = AsyncMock(side_effect=self.report)
@@ -53,11 +52,6 @@ class Cluster:
     async def call(self, node, method, path, body=None):
         if node in self.silent:
             raise PeerError(node, "it is silent", "Wait")
-        if path.startswith("/v1/events"):
-            query = {key: int(values[0]) for key, values in parse_qs(urlsplit(path).query).items()}
-            return SimpleNamespace(data={"events": self.events[node].since(query["after"], query["limit"])})
-        if node in self.older:
-            raise NotFound(path, "there is no such path", "Upgrade")
         route = next(route for route in self.owners[node].routes if route.method == method)
         return SimpleNamespace(data=await route.answer(path.rpartition("/")[2], **(body or {})))
 
@@ -71,11 +65,7 @@ class Cluster:
         return answers
 
     async def drain(self, at, owner=""):
-        if at in self.older:
-            self.events[at].append("drain.requested", "drain", {"member": "node2", "reason": None})
-            await self.submit(Drain(farms.NODES[1]), is_lasting=True)
-        else:
-            await carried_out(self.backends[at].drain("node2", True, owner or None, owner))
+        await carried_out(self.backends[at].drain("node2", True, owner or None, owner))
 
     async def patch_ends_drain(self, at="node1"):
         answer = await self.backends[at].end_own_drain("node2", "patch")
@@ -83,9 +73,9 @@ class Cluster:
         return answer["accepted"]
 
 
-@pytest.fixture(params=[(), ("node3",)], ids=["alike", "beside an older node"])
-def cluster(request, tmp_path):
-    return Cluster(tmp_path, request.param)
+@pytest.fixture
+def cluster(tmp_path):
+    return Cluster(tmp_path)
 
 
 async def test_it_ends_its_own_drain_from_another_node_after_a_restart(cluster):

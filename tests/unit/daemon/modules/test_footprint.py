@@ -25,6 +25,7 @@ from farmd.daemon.modules.footprint import (
 from farmd.host import cgroups, systemd, writes
 from farmd.host.cgroups import ControlGroup
 from farmd.model.network.rules import Protocol
+from farmd.modules.kinds.choosing import workload_of
 from tests.support.host.cgroups import remove_group
 
 
@@ -58,8 +59,8 @@ def test_a_listener_is_foreign_unless_it_is_the_modules_or_a_proxy(
 
 
 def test_other_settings_are_an_error_and_another_version_is_a_warning() -> None:
-    ours = {"settings": {"/etc/a": "1", "/etc/b": "2"}, "packages": {"db": "1", "db-next": "2"}}
-    theirs = {"settings": {"/etc/a": "1", "/etc/c": "3"}, "packages": {"db": "2"}}
+    ours = {"settings": {"/etc/a": "1", "/etc/b": "2"}, "package_settings": {}, "packages": {"db": "1", "db-next": "2"}}
+    theirs = {"settings": {"/etc/a": "1", "/etc/c": "3"}, "package_settings": {}, "packages": {"db": "2"}}
 
     settings, version = installation_differences(ours, theirs, "db", "node1", "node2")
 
@@ -84,6 +85,7 @@ def test_a_real_socket_of_another_control_group_at_the_modules_port_is_an_error(
             pair = PairConfig(("node1", "node2"), ("/srv/db",))
             config = ModuleConfig("db", tmp_path, ModuleMode.MIRROR, ("db",), rules=(rule,), pair=pair)
             supervisor = Mock(config=config, first_mark=tmp_path / "first", scripts=Mock(group=own))
+            supervisor.workload = workload_of(config)
             monitor = FootprintMonitor(supervisor, AsyncMock(), ("node1", "node2"), lambda: False, Mock())
             found = asyncio.run(monitor.errors())
             server.communicate(b"\n")

@@ -48,11 +48,8 @@ def planned(tmp_path, monkeypatch):
             site.listeners = [replace(listener, address=address) for listener in site.listeners]
         return web_server.WebSurvey(outline, {"php-fpm": False, "docker": False, "app": True})
 
-    async def run(version="0.7.0", has=()):
-        status = SimpleNamespace(data={"machine": [{"version": version}]})
-        nodes = SimpleNamespace(
-            others=["south"], call=AsyncMock(return_value=status), call_all=AsyncMock(return_value={})
-        )
+    async def run(has=()):
+        nodes = SimpleNamespace(others=["south"], call=AsyncMock(), call_all=AsyncMock(return_value={}))
         modules = tuple(parse_module(f'services = ["{one}"]', tmp_path / one / "module.toml") for one in has)
         config = replace(reader.parse(FARM, tmp_path / "farm.toml"), modules=modules)
         data = await plan.plan("nginx", ReadyOptions("198.51.100.80", ports=(f"{port}/tcp",)), config, nodes)
@@ -94,13 +91,6 @@ async def test_a_second_plan_takes_the_sites_own_service_but_not_that_of_another
 
     assert module.services == ("app", "nginx")
     assert "docker" in notes
-
-
-async def test_an_older_member_gets_no_key_and_no_script_that_it_lacks(planned):
-    module, notes = await planned("0.6.0")
-
-    assert ({one.host for one in module.checks}, module.shared[-1].reload) == ({""}, "")
-    assert "because farmd on south is older" in notes
 
 
 def test_a_backend_is_found_by_its_port_or_by_a_link_to_its_socket(tmp_path):

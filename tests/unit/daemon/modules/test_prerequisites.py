@@ -11,6 +11,7 @@ from farmd.base.places import NEW_NODE
 from farmd.config.module.reader import parse_module
 from farmd.config.shared_paths import SharedPath
 from farmd.daemon.modules import prerequisites
+from farmd.modules.kinds.choosing import workload_of
 
 
 class NewNode:
@@ -23,7 +24,7 @@ class NewNode:
         config = SimpleNamespace(state_dir=folder, me=SimpleNamespace(name="node4"), shared=shared)
         self.prerequisites = prerequisites.ModulePrerequisites(config)
         module = parse_module('[[check]]\ntcp = "127.0.0.1:80"\n', Path("/etc/farmd/modules/shop/module.toml"))
-        self.supervisor = SimpleNamespace(config=module, may_wait=True, lacks=None)
+        self.supervisor = SimpleNamespace(config=module, workload=workload_of(module), may_wait=True, lacks=None)
 
     def report(self, state, cause=""):
         paths = [{"path": "/srv/shop", "state": state, "cause": cause}]
