@@ -3,11 +3,13 @@
 
 import contextlib
 import json
+import subprocess
 import threading
 
 import pytest
 
 from farmd.base.errors import FarmError
+from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
 from farmd.status.diagnosis import ServiceState, diagnose
@@ -89,7 +91,8 @@ def test_a_live_site_that_becomes_a_module_is_never_down(shop):
         must(shop, node, "sh", "-ec", LIVE_SITE)
     with no_outage(shop):
         must(shop, "node1", "farmctl", "module", "add", "nginx", "--yes")
-    must(shop, "client1", "curl", "-fsS", f"http://{VIP}:8088/")
+    curl = netns.enter(shop.plan.host("client1").namespace, ["curl", "-fsS", f"http://{VIP}:8088/"])
+    assert subprocess.check_output(curl) == b"live"
     wait_told(shop)
     assert messages(shop) == []
 

@@ -100,6 +100,8 @@ class Stories(Controller):
         self._folder = config.state_dir / "stories"
         self._unwritten: dict[str, StoryData] = {}
         """The stories that could not be written to the disk, by id. They are written again with the next story."""
+        self._unlinked = ""
+        """A story that may yet turn out to be an echo. In a status, it would pass for a message that people have."""
         self._unfinished = self._folder / "unfinished"
         self._after = daemon.events.last_id
         self._book = StoryBook(config.me.name)
@@ -167,7 +169,9 @@ class Stories(Controller):
         """
         findings = [NOTIFICATION_FAILED(cause=self._unsent)] if self._unsent else []
         shown, counts = [], {True: 0, False: 0}
-        for story in (story for story in self._newest_first() if not story["ordered"]):
+        for story in self._newest_first():
+            if story["ordered"] or story["id"] == self._unlinked:
+                continue
             is_echo = "echo_of" in story
             counts[is_echo] += 1
             if counts[is_echo] <= _SHOWN:
@@ -241,12 +245,16 @@ class Stories(Controller):
         An echo is told with its cause.
         """
         story = await self._compose(draft)
-        await asyncio.to_thread(self._save_story, story)
-        if story["ordered"]:
-            return
-        story, stories = await self._among_all(story)
-        if "echo_of" in story:
+        self._unlinked = "" if draft.known else draft.ident
+        try:
             await asyncio.to_thread(self._save_story, story)
+            if story["ordered"]:
+                return
+            story, stories = await self._among_all(story)
+            if "echo_of" in story:
+                await asyncio.to_thread(self._save_story, story)
+        finally:
+            self._unlinked = ""
         is_known_better = all(other["id"] != story["id"] for other in stories)
         if is_known_better or (echoes.is_told_by_cause(story) and not draft.known):
             return
@@ -465,7 +473,10 @@ class Stories(Controller):
                     continue  # The first event is gone, or its rule is a module's now. Keep the story as it is.
                 nodes, kind = tuple(story["nodes"]), began.kind
                 draft = Draft(story["id"], module, nodes, began_ms, last_ms, story["ordered"], kind, is_over=True)
-                await asyncio.to_thread(self._save_story, await self._compose(draft, earlier=story))
+                revised = await self._compose(draft, earlier=story)
+                if "echo_of" in story:
+                    revised["echo_of"] = story["echo_of"]
+                await asyncio.to_thread(self._save_story, revised)
 
     async def _send(self, story: StoryData) -> bool:
         """Send `story` by mail and to the webhooks. Return False only if every delivery failed.

@@ -280,3 +280,19 @@ def test_a_story_names_the_only_open_fault_though_it_is_about_something_else(nod
 
     (fault,) = node.story("node1-7")["faults"]
     assert ("node2" in fault, "farmctl" in fault) == (True, True), fault
+
+
+def test_a_status_has_no_story_that_may_yet_turn_out_to_be_an_echo(node):
+    """The verdict would take it for a message, and tell nobody of the fault."""
+    shown = []
+
+    async def ask_all(_, path, *__, **___):
+        if path.startswith("/v1/stories"):
+            shown.append((await node.controller.show()).data)
+        return {}
+
+    node.peers.call_all.side_effect = ask_all
+    node.step(9000, RESTART)
+
+    assert shown == [[]]
+    assert [story["text"] for story in asyncio.run(node.controller.show()).data] == [ILL]
