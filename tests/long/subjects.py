@@ -12,7 +12,7 @@ _MEMBERSHIP = (
 )
 _PACKETS = (
     "packet/* native/* lab/balancing* lab/delivery lab/faults lab/nat lab/notice lab/quic lab/rules "
-    "lab/serving lab/upgrade servers/previous_directed servers/reference_site servers/strict_switch "
+    "lab/serving lab/upgrade servers/reference_site servers/strict_switch "
     "servers/refusing lab/edge"
 )
 _NETWORK = (
@@ -88,10 +88,10 @@ SUBJECTS = {
     "farmd/_mirrorfs.pyi": "",
     "farmd/py.typed": "",
     "farmd/metrics.py": "metrics/*",
-    "farmd/status/__init__.py": "",
-    "farmd/control/__init__.py": "",
-    "farmd/files/__init__.py": "",
-    "farmd/interfaces/__init__.py": "",
+    "farmd/status": _DIAGNOSIS,
+    "farmd/control": _CHANGES,
+    "farmd/files": _SHARED_PATHS,
+    "farmd/interfaces": _CONSOLE,
     "farmd/mirror/sandbox": "mirror/trial servers/backups servers/standby_drill servers/wrong_settings "
     "servers/containers servers/compose_drill",
     "farmd/files/shared_paths": f"{_SHARED_PATHS} sim/joint/*",

@@ -38,7 +38,6 @@ from farmd.model.answers import (
     MemberData,
     Operation,
     PredictionData,
-    ProblemData,
     RuleData,
     ViewData,
 )
@@ -46,6 +45,7 @@ from farmd.model.cluster.nodes import SILENT, MemberChange
 from farmd.model.explanation import Explanation, PlanesData, ProofData
 from farmd.model.network.question import PacketKind, Question
 from farmd.model.plans import ChangePlan, PlanStep
+from tests.support.problems import made_up
 
 ROOT = Path(__file__).parents[2]
 
@@ -225,7 +225,7 @@ class FakeFarmd(ServerBackend):
         return Operation(accepted=True, text="node1 hands its buckets over and stops")
 
     def problem(self, text: str, severity: str = "error") -> None:
-        self.current["problems"].append(ProblemData(severity=severity, text=text, next_step="Look at it"))
+        self.current["problems"].append(made_up(severity, text, "Look at it"))
 
     def _member(self, name: str) -> MemberData:
         for one in self.current["members"]:

@@ -12,7 +12,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from farmd.host import systemd
-from farmd.modules import catalogue, warming
+from farmd.modules import warming
 
 pytestmark = pytest.mark.root
 
@@ -36,7 +36,7 @@ def test_what_farmd_may_not_read_is_no_error(tmp_path: Path) -> None:
     (tmp_path / "app").touch(0o700)
     os.seteuid(65534)
     try:
-        found = systemd._programs(f"{{ path={tmp_path}/app ; }}"), catalogue._digest(tmp_path / "app")
+        found = systemd._programs(f"{{ path={tmp_path}/app ; }}")
     finally:
         os.seteuid(0)
-    assert found == ([], "unreadable")
+    assert found == []

@@ -11,6 +11,7 @@ from farmd.config.module.reader import parse_module
 from farmd.daemon.modules.restart_policies import RestartPolicyRemover
 from farmd.host import containers, restart_policies
 from farmd.host.restart_policies import PolicyRemoval
+from farmd.modules.kinds.choosing import workload_of
 
 MODULE = 'mode = "mirror"\nnodes = ["node1", "node2"]\ndirectories = ["/srv/shop"]\nservices = ["shop"]\n'
 
@@ -20,6 +21,7 @@ def step(monkeypatch, tmp_path):
     """Return a function that steps in a state of the module, and returns `is_standby` and the kinds of findings."""
     monkeypatch.setattr(containers, "may_have_containers", lambda _: True)
     supervisor = SimpleNamespace(config=parse_module(MODULE, tmp_path / "shop/module.toml"))
+    supervisor.workload = workload_of(supervisor.config)
     remover = RestartPolicyRemover(supervisor, "node1", lambda: False, Mock())
 
     async def step(removal, *, runs, since=""):

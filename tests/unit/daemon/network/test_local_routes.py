@@ -57,7 +57,7 @@ async def test_routes_that_the_kernel_has_refused_are_set_at_the_next_step(monke
     follow = Mock(side_effect=[KernelError("routes", "too many open files", "See `dmesg`"), None])
     monkeypatch.setattr(local_routes, "follow", follow)
     config = replace(farms.config(), groups=(Group(0, "default"), Group(1, "db")), rules=(WEB, DB))
-    routes = LocalRoutes(config, {"db"}, FakeEngine(), None, lambda *_: None)
+    routes = LocalRoutes(config, {"db"}, Mock(vips_at=None), None, lambda *_: None)
     routes.set_is_here("db", False)
 
     for _ in range(3):

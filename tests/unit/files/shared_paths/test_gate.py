@@ -8,6 +8,7 @@ from farmd.files.shared_paths.gate import SyncGate
 
 def said(state="current", *, sure_ns=0, away_ns=0, changes=0):
     path = {"path": "/srv", "state": state, "version": 1, "newest": 2, "cause": "", "change_count": changes}
+    path["removed_count"] = 0
     path["changes"] = [{"name": "a", "kind": "added"}] * min(changes, 20)
     return {"sure_ns": sure_ns, "away_ns": away_ns, "paths": [path], "lagging": [], "silent": {}}
 

@@ -388,10 +388,11 @@ def test_join_says_that_the_two_servers_would_stop_together(
 ) -> None:
     for name in ("token.JoinToken", "founding", "caller", "echo", "frames"):
         monkeypatch.setattr(f"farmd.control.joining.{name}", MagicMock(), raising=False)
-    for name in ("revisions.revision.Revision", "revisions.archive.RevisionArchive", "config.farm.reader.load"):
-        monkeypatch.setattr(f"farmd.{name}", MagicMock())
+    for name in ("revision.Revision", "archive.RevisionArchive"):
+        monkeypatch.setattr(f"farmd.control.revisions.{name}", MagicMock())
+    monkeypatch.setattr("farmd.config.farm.reader.load", MagicMock())
     for name in ("doctor.examine.bare", "cli.cluster.init.start_units"):
-        monkeypatch.setattr(f"farmd.{name}", list)
+        monkeypatch.setattr(f"farmd.interfaces.{name}", list)
     monkeypatch.setattr(init, "_is_member_already", lambda *_: False)
     monkeypatch.setattr(init, "_original_of_clone", lambda: None)
     for name in ("_start_node", "_systemctl", "_offer_ports", "offer_here"):

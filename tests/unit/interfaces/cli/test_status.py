@@ -27,6 +27,7 @@ from farmd.model.answers import FarmStatus, GroupShare, MirrorData, ModuleData
 from farmd.model.cluster.nodes import MemberState
 from farmd.status.diagnosis import diagnose
 from tests.health import unhealthy
+from tests.support.problems import made_up
 from tests.unit.fake_farmd import Served, farm_status, farmctl, line_of, member, running_farmctl, serving
 from tests.unit.interfaces.cli.failing import fails
 
@@ -114,7 +115,7 @@ def test_a_story_does_not_call_a_farm_unwell_that_has_no_problem_any_more() -> N
     }
     status = cast(FarmStatus, farm_status() | {"stories": [story]})
     assert "listened on web. (farmctl why a1)" in shown(status)
-    status["problems"] = [{"severity": "error", "text": "nothing listens", "next_step": "Start it"}]
+    status["problems"] = [made_up("error", "nothing listens", "Start it")]
     assert "not healthy yet" in shown(status)
 
 
@@ -122,10 +123,9 @@ def test_a_farm_with_problems_says_so_first() -> None:
     status = farm_status()
     status["rules"] = []
     status["exclusive"] = False
-    status["lease"] = {"left_seconds": 0.0, "valid": False}
     status["problems"] = [
-        {"severity": "warning", "text": "the disk is slow", "next_step": "Look at it"},
-        {"severity": "error", "text": "node3 is failed", "next_step": "See whether its farmd runs"},
+        made_up("warning", "the disk is slow", "Look at it"),
+        made_up("error", "node3 is failed", "See whether its farmd runs"),
     ]
     draining = member(2, "draining", connections=7)
     draining["groups"] = [GroupShare(group="default", weight=100, effective_weight=0, buckets=0, share=0.0)]
@@ -138,11 +138,11 @@ def test_a_farm_with_problems_says_so_first() -> None:
 
     assert shown(status, verbose=False) == (
         """\
-cluster web as node1 sees it: NOT HEALTHY: this node has no lease; node3 is failed
+cluster web as node1 sees it: NOT HEALTHY: node3 is failed
 
-!! node3 is failed
+!! node3 is failed [node3-is-failed]
    -> See whether its farmd runs
-!  the disk is slow
+!  the disk is slow [the-disk-is-slow]
    -> Look at it
 
 NODE     STATE     SINCE  CONNECTIONS  SERVICES
@@ -153,6 +153,7 @@ witness  UNSEEN    -                -  witness
 
 node2 still serves 1 connection of clients that have moved to other nodes"""
     )
+    status["lease"] = {"left_seconds": 0.0, "valid": False}
     assert "lease     ended: this node accepts nothing\n  profile   exclusive, exclusive=false" in shown(status)
 
 
@@ -203,10 +204,7 @@ def test_a_lowered_weight_reads_as_in_its_event(buckets, percent):
 
 def test_each_cause_is_named_with_its_consequences_beneath():
     status = farm_status()
-    dead, lags, full = (
-        {"severity": "error", "text": text, "next_step": f"Mend {text}", "code": text}
-        for text in ("dead", "lags", "full")
-    )
+    dead, lags, full = (made_up("error", text, f"Mend {text}", code=text) for text in ("dead", "lags", "full"))
     causes = [Mock(problem=dead, consequences=[lags]), Mock(problem=full, consequences=[])]
     diagnosis = replace(diagnose(status), causes=causes, problems=[lags, dead, full])
     text = StatusText(Answer(status, "node1", NOW, (), {}), {}, diagnosis, Style())
@@ -233,7 +231,7 @@ def test_a_server_with_only_a_mirror_is_not_told_to_begin_a_cluster() -> None:
 def test_a_removed_server_does_not_call_the_others_failed() -> None:
     status = farm_status()
     status["members"] = [member(1), member(2, "failed"), member(3, "failed")]
-    status["problems"] = [{"severity": "error", "text": "it is out", "next_step": "Join", "explains_all": True}]
+    status["problems"] = [made_up("error", "it is out", "Join", explains_all=True)]
 
     assert shown(status).splitlines()[0].endswith("NOT HEALTHY: it is out")
     assert "failed" not in shown(status).lower()
@@ -282,9 +280,9 @@ def test_a_farm_without_its_database_is_not_healthy() -> None:
 
 def test_a_farm_with_a_grave_problem_is_not_healthy_though_clients_are_served() -> None:
     status = farm_status()
-    status["problems"] = [{"severity": "warning", "text": "the disk is slow", "next_step": ""}]
+    status["problems"] = [made_up("warning", "the disk is slow", "")]
     assert unhealthy(status) == []
-    status["problems"].append({"severity": "error", "text": "module db stopped for good", "next_step": ""})
+    status["problems"].append(made_up("error", "module db stopped for good", ""))
     assert unhealthy(status) == ["module db stopped for good"]
 
 
@@ -357,7 +355,7 @@ def test_check_exits_3_and_still_shows(farm: Served) -> None:
 )
 def test_check_gives_the_step_that_belongs_to_its_reason(farm: Served, other: str, own: str) -> None:
     farm.backend.current["members"][2]["state"] = "failed"
-    farm.backend.current["problems"].append({"severity": other, "text": "mirror db lags", "next_step": "See db"})
+    farm.backend.current["problems"].append(made_up(other, "mirror db lags", "See db"))
     farm.backend.problem(own)
 
     fails(["status", "--check"], 3, CLUSTER_UNHEALTHY, cause="node3 is failed", remedy="Look at it")

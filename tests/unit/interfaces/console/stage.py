@@ -42,7 +42,6 @@ from farmd.model.answers import (
     Operation,
     OutputData,
     PlanData,
-    ProblemData,
     RuleData,
 )
 from farmd.model.measured.traffic import DEADLINES_MS, RuleTraffic
@@ -50,6 +49,7 @@ from farmd.model.plans import ChangePlan, Needs, PlanStep, Risk
 from farmd.model.runtime.callers import AccessRole
 from farmd.model.storydata import BudgetPart, StoryCell, StoryData, StoryRow
 from farmd.modules.catalogue import entries
+from tests.support.problems import made_up
 from tests.unit.fake_farmd import farm_status
 from tests.unit.interfaces.console.browsing import Site
 
@@ -176,7 +176,7 @@ class Cluster:
                 if is_lost:
                     member["state"], member["last_heard_seconds"] = "failed", 240.0
                     text, step = f"{member['name']} is failed", "See whether its farmd runs"
-                    problem = ProblemData(severity="error", text=text, next_step=step, node=member["name"])
+                    problem = made_up("error", text, step, node=member["name"])
                     status["problems"].append(problem)
                 for group in member["groups"]:
                     if is_lost or group["group"] == "website":
@@ -250,7 +250,7 @@ def dark(cluster: Cluster) -> None:
     status["lease"] = LeaseData(left_seconds=0.0, valid=False)
     text = "node1 serves nobody, as it has no lease: its filter accepts nothing"
     step = "Start node2, node3 and node4. Only if they are off for good, run `farmctl undrain node1 --alone`"
-    status["problems"].insert(0, ProblemData(severity="error", text=text, next_step=step, order="alone"))
+    status["problems"].insert(0, made_up("error", text, step, order="alone"))
 
 
 SCENES: dict[str, Callable[[Cluster], None]] = {one.__name__: one for one in (calm, dead, unsafe, dark)}

@@ -10,7 +10,8 @@ from typing import Any, cast
 
 import pytest
 
-from farmd.model.answers import ProblemData, ThirdVoteData
+from farmd.model.answers import ThirdVoteData
+from tests.support.problems import made_up
 from tests.unit.interfaces.console.browsing import answers, words
 from tests.unit.interfaces.console.stage import NODES, Cluster, Stage, close_website
 
@@ -152,7 +153,7 @@ def test_data_on_a_disk_in_trouble_is_not_called_safe(cluster: Cluster, read: Re
 
 def test_data_outside_of_the_mirror_is_not_called_safe(cluster: Cluster, read: Read) -> None:
     text = "module shopdb has data in /srv/more, and node1 gets no copy of that data"
-    cluster.said["node2"]["problems"].append(ProblemData(severity="error", text=text, next_step="", module="shopdb"))
+    cluster.said["node2"]["problems"].append(made_up("error", text, "", module="shopdb"))
     assert answers(read("/modules/shopdb"))[1] == "Its mirrored data is on two nodes"
 
 
@@ -246,7 +247,7 @@ def test_no_takeover_is_promised_that_needs_a_person(cluster: Cluster, read: Rea
 
 def test_no_takeover_is_promised_by_a_standby_that_could_not_start(cluster: Cluster, read: Read) -> None:
     text = "module shopdb could not start on this node: postgresql is masked"
-    cluster.said["node1"]["problems"].append(ProblemData(severity="error", text=text, next_step="", module="shopdb"))
+    cluster.said["node1"]["problems"].append(made_up("error", text, "", module="shopdb"))
     assert "shopdb Serves, primary It may stop" in words(read("/nodes/node2"))
 
 

@@ -18,6 +18,7 @@ from farmd.interfaces.console.orders import fields_of, order_href
 from farmd.model.changes import CHANGES, KnownChange
 from farmd.model.plans import Needs, Risk
 from farmd.model.runtime.callers import AccessRole
+from tests.support.problems import made_up
 from tests.unit.interfaces.console.browsing import Site, hidden_fields, marked, tags, words
 from tests.unit.interfaces.console.polishing import Polisher
 from tests.unit.interfaces.console.stage import Stage
@@ -186,7 +187,7 @@ async def test_a_monitor_sees_that_an_operation_runs_but_not_its_output(tmp_path
 async def test_the_button_of_each_action_leads_to_a_page_that_farmd_plans(tmp_path, action):
     """The names of the actions are also those of release 7227c079."""
     site = Stage(tmp_path, "calm")
-    problem = {"severity": "warning", "text": "it is odd", "next_step": "Mend it", "module": "website", "order": action}
+    problem = made_up("warning", "it is odd", "Mend it", module="website", order=action)
     site.cluster.said["node2"]["problems"] = [problem]
     await site.sign_in("admin")
     answers = (await site.page("/")).partition('data-live="answers"')[2].partition("<!--/live-->")[0]

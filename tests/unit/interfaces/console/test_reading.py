@@ -22,6 +22,7 @@ from farmd.interfaces.console.views.add_vip import with_ports
 from farmd.interfaces.console.views.editor import validation_errors
 from farmd.interfaces.console.views.timeline import NodeHistory, chart
 from tests.raising import raises_kind
+from tests.support.problems import made_up
 from tests.unit.interfaces.console.browsing import words
 from tests.unit.interfaces.console.stage import Cluster, Stage
 
@@ -80,7 +81,7 @@ def test_a_dead_node_shows_on_every_page(tmp_path):
 def test_a_problem_leads_to_its_runbook_and_shows_commands_as_code(tmp_path):
     site = Stage(tmp_path, "calm")
     text, step = "website's `<b>` fails", "Run `farmctl doctor`, or see `farmctl help vip-silent`"
-    site.farm.current["problems"] = [{"severity": "error", "text": text, "next_step": step, "runbook": "disk-full"}]
+    site.farm.current["problems"] = [made_up("error", text, step, runbook="disk-full")]
     (page,) = pages(site, "/")
     assert "`" not in page
     assert "<h2>node1 says: website&#39;s <code>&lt;b&gt;</code> fails</h2>" in page

@@ -13,6 +13,7 @@ import pytest
 from farmd.interfaces.console.texts import moment
 from farmd.interfaces.console.views import story as storypage
 from farmd.model.answers import ProblemData
+from tests.support.problems import made_up
 from tests.unit.interfaces.console.browsing import answers, hidden_fields, marked, words
 from tests.unit.interfaces.console.stage import Stage
 
@@ -89,7 +90,7 @@ async def test_servers_that_were_switched_off_in_order_are_missed_if_nobody_serv
     page = (await site.browse("GET", "/"))[1]
     assert answers(page)[2] == "Check on node2, node3, node4"
     assert "off for good: if they are running, clients are served twice. Go on alone" in words(page)
-    assert "farmctl" not in words(page)
+    assert "farmctl" not in words(page).replace("farmctl recover", "")  # That needs a shell on the node.
 
 
 async def test_a_server_goes_on_alone_if_an_administrator_is_sure_of_the_others(tmp_path: Path) -> None:
@@ -126,7 +127,7 @@ async def test_an_upgrade_is_shown_on_every_server(tmp_path: Path) -> None:
 
 
 def _problem(site: Stage, where: str, text: str, step: str, **more: str) -> None:
-    problem = {"severity": "warning", "text": text, "next_step": step, "module": "shopdb", **more}
+    problem = made_up("warning", text, step, module="shopdb", **more)
     site.cluster.said[where]["problems"].append(cast(ProblemData, problem))
 
 
@@ -290,7 +291,7 @@ async def test_checks_are_paused_and_go_on_and_a_start_at_boot_is_switched_off(t
     assert "Its checks are paused Does not start at boot" in words(page)
     resume = "/order/resume?module=website&node=node2"
     assert resume in page
-    problem = ProblemData(severity="warning", text="its checks are paused", next_step="Resume them")
+    problem = made_up("warning", "its checks are paused", "Resume them")
     site.cluster.said["node2"]["problems"] = [problem | {"module": "website", "order": "resume"}]
     site.forget()
     for name, is_there in (("control", True), ("monitor", False)):  # The third answer has a button for it.

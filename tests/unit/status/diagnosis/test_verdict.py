@@ -13,6 +13,7 @@ from farmd.model.cluster.nodes import Quorum
 from farmd.status.diagnosis import ClusterDiagnosis, diagnose
 from farmd.status.diagnosis.wording import SUMMARY_CHARACTERS
 from tests.support.diagnosing import judge, report
+from tests.support.problems import made_up
 from tests.unit.interfaces.console.stage import NODES, SCENES, Cluster, close_website
 
 
@@ -22,7 +23,11 @@ from tests.unit.interfaces.console.stage import NODES, SCENES, Cluster, close_we
         ("calm", [], {}),
         ("dead", ["node1 is failed"], {"shopdb": "at-risk"}),
         ("unsafe", ["service shopdb is down"], {"shopdb": "down"}),
-        ("dark", ["this node has no lease"], dict.fromkeys(("nfs", "report-job", "shopdb", "website"), "down")),
+        (
+            "dark",
+            ["no quorum: node1 cannot serve without node2, node3 and node4"],
+            dict.fromkeys(("nfs", "report-job", "shopdb", "website"), "down"),
+        ),
     ],
 )
 def test_the_headline_names_the_worst(scene, headline, expected):
@@ -50,11 +55,12 @@ def test_a_node_without_clients_is_no_fault_during_its_own_turn(rolled, is_healt
 
 @pytest.mark.parametrize(
     ("first_change", "counted", "state"),
-    [("removed", {}, "at-risk"), ("added", {}, None), ("added", {"removed_count": 1}, "at-risk")],
+    [("removed", 1, "at-risk"), ("added", 0, None), ("added", 1, "at-risk")],
 )
 def test_all_nodes_know_of_a_file_that_is_deleted_on_one_however_many_are_new(first_change, counted, state):
     changes = [{"name": "cache", "kind": first_change}]
-    path = {"path": "/var/www", "state": "current", "cause": "", "change_count": 21, "changes": changes} | counted
+    path = {"path": "/var/www", "state": "current", "cause": "", "change_count": 21, "changes": changes}
+    path["removed_count"] = counted
     gate = SyncGate(last_status={"paths": [path], "lagging": [], "silent": {}})
     report(cluster := Cluster(), "node2", *gate.findings("node2", has_lease=True))
     health, states = judge(cluster)
@@ -80,7 +86,7 @@ def test_a_dead_node_puts_everything_at_risk_if_the_next_would_take_the_quorum()
 def test_equal_problems_keep_their_different_remedies():
     cluster = Cluster()
     for node, step in (("node1", "Promote it"), ("node2", "Give it up")):
-        cluster.said[node]["problems"] = [{"severity": "error", "text": "shopdb waits", "next_step": step}]
+        cluster.said[node]["problems"] = [made_up("error", "shopdb waits", step)]
     assert [one["next_step"] for one in judge(cluster)[0].problems] == ["On node1: Promote it", "On node2: Give it up"]
 
 

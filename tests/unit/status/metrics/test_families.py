@@ -10,7 +10,6 @@ import pytest
 from farmd.model.answers import (
     FarmStatus,
     LeaseData,
-    ProblemData,
 )
 from farmd.model.cluster.nodes import MemberState, Role
 from farmd.model.runtime.events import MirrorEventType
@@ -25,6 +24,7 @@ from tests.support.metrics.families import (
     status,
     totals,
 )
+from tests.support.problems import made_up
 from tests.unit.fake_farmd import farm_status, member
 
 WITNESS = ExporterFacts("web", "witness", Role.WITNESS, "1.2.3", "3.11.2")
@@ -183,7 +183,7 @@ def test_a_view_has_no_start_before_it_started() -> None:
 
 def test_problems_are_counted_by_severity() -> None:
     changed = status()
-    changed["problems"] = [ProblemData(severity="error", text="", next_step="")] * 2
+    changed["problems"] = [made_up("error", "", "")] * 2
     snapshot = Scrape(changed, None, None)
     assert value(snapshot, "farm_problems", severity="error") == 2
     assert value(snapshot, "farm_problems", severity="warning") == 0
@@ -192,7 +192,7 @@ def test_problems_are_counted_by_severity() -> None:
 @pytest.mark.parametrize(("severity", "healthy"), [("warning", 1), ("error", 0)])
 def test_the_verdict_is_a_metric(severity, healthy) -> None:
     changed = farm_status()
-    changed["problems"] = [ProblemData(severity=severity, text="", next_step="")]
+    changed["problems"] = [made_up(severity, "", "")]
     assert value(Scrape(changed, None, None), "farm_healthy") == healthy
 
 

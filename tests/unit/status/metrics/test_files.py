@@ -13,7 +13,7 @@ from farmd.model.cluster.nodes import MemberState
 from farmd.status.metrics.catalogue import CATALOGUE
 from tests.metrics.running import FILES
 
-ROOT = FILES.parents[2]
+ROOT = FILES.parents[3]
 DASHBOARD = (FILES / "farm-overview.json").read_text()
 ALERTS = (FILES / "farm-alerts.yml").read_text()
 PANELS = json.loads(DASHBOARD)["panels"]

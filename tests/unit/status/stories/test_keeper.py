@@ -21,9 +21,9 @@ from tests.unit.interfaces.console.stage import NODES, Cluster, visit_website
 
 
 class Keepers:
-    """The controllers of all nodes but the `old` ones, on one clock."""
+    """The controllers of all nodes but the `absent` ones, on one clock."""
 
-    def __init__(self, folder, monkeypatch, old=()):
+    def __init__(self, folder, monkeypatch, absent=()):
         self.folder, self.cluster, self.now_s = folder, Cluster(), 1_800_000_000
         self.calls, self.sent, self.unreachable, self.is_mail_down = [], [], set(), False
         clock = SimpleNamespace(time=self.clock, monotonic=self.clock, time_ns=lambda: self.now_s * 10**9)
@@ -33,7 +33,7 @@ class Keepers:
         monkeypatch.setattr(stories, "send", self.send)
         self.keepers = {}
         for node in NODES:
-            if node not in old:
+            if node not in absent:
                 self.start(node)
 
     def clock(self):
@@ -104,17 +104,6 @@ async def test_errors_that_no_node_is_sure_of_alone_are_an_outage_in_every_statu
     assert nodes.sent == [("node1", "website is down")]
 
 
-@pytest.mark.parametrize(("old", "reporter"), [(["node1"], "node2"), (["node2", "node4"], "node1")])
-async def test_the_first_node_that_is_new_enough_tells(tmp_path, monkeypatch, old, reporter):
-    nodes = Keepers(tmp_path, monkeypatch, old)
-    visit_website(nodes.cluster, failing=NODES)
-    await nodes.run(100)
-    nodes.start("node1")
-    await nodes.run(100)
-
-    assert nodes.sent == [(reporter, "website is down")]
-
-
 async def test_a_restart_of_all_daemons_repeats_nothing(tmp_path, monkeypatch):
     nodes = Keepers(tmp_path, monkeypatch)
     visit_website(nodes.cluster, failing=NODES)
@@ -176,7 +165,7 @@ async def test_a_message_also_names_the_warning_of_another_node(tmp_path, monkey
 
 
 async def test_a_node_that_has_stood_in_drops_its_verdict_when_the_reporter_is_back(tmp_path, monkeypatch):
-    nodes = Keepers(tmp_path, monkeypatch, old=["node1"])
+    nodes = Keepers(tmp_path, monkeypatch, absent=["node1"])
     visit_website(nodes.cluster, failing=NODES)
     await nodes.run(20)
     nodes.unreachable = set(NODES)
