@@ -35,6 +35,7 @@ def previous_release(folder: Path, commit: str = recordings.PREVIOUS) -> Path:
     """Unpack the package of an earlier release, and return its place for PYTHONPATH."""
     subprocess.run(["dpkg-deb", "--extract", recordings.package(commit), folder], check=True)
     (folder / "farmd").symlink_to(next(folder.glob("usr/lib/farmd/lib/*/site-packages/farmd")))
+    (folder / "farmd/interfaces").symlink_to(".")  # The lab starts farm-web by the name that it has now.
     return folder
 
 

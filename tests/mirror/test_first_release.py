@@ -72,7 +72,7 @@ def test_two_migrated_nodes_keep_their_data_and_history_and_replicate_again(node
     folder, address = one.home.parent, free_address()
     arbiter = {"witness": f"witness:{address}", "operator": "operator", "file": f"file:{folder}/register"}[kind]
     subprocess.run(
-        **python(first, "farmd.interfaces.cli", "mirror", "keygen", "db", "--out", folder / "keys"), check=True
+        **python(first, "farmd.cli", "mirror", "keygen", "db", "--out", folder / "keys"), check=True
     )
     with ExitStack() as running:
         if kind == "witness":
