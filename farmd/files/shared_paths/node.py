@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -152,8 +153,12 @@ class SyncNode:
         self.boot = boot_id()
         self.keys = wire.AgentKeys(Path(settings.keys))
         self.trees: dict[str, SharedTree] = {}
-        for shared in (candidate for candidate in settings.shared if settings.holds(self.me, candidate)):
+        for shared in settings.shared:
             store = PathStore(folder, shared.path, settings.seed)
+            if not settings.holds(self.me, shared):
+                if shared.application:  # farmd removes its release. If it returns, `tidy` has it fetched anew.
+                    shutil.rmtree(store.folder, ignore_errors=True)
+                continue
             live = LiveDirectory(shared, Path(settings.base, shared.path))
             self.trees[shared.path] = SharedTree(shared, store, live, VersionStage(live))
             if shared.application:

@@ -34,6 +34,7 @@ from farmd.base.findings.catalogue import (
     proxy,
     recovery,
     resync,
+    retries,
     runner,
     shortage,
     sync,
@@ -217,6 +218,7 @@ LINKS = (
         traffic.NETWORK_CUT_OFF,
     )),
     CausalLink(codes(modules.CHECK_FAILS), NOT_RUNNING | _DEAF),
+    CausalLink(codes(retries.WORKER_FAILS), _LOSSY | codes(shortage.NODE_RUN_OUT, traffic.NETWORK_CUT_OFF)),
     # Clients
     CausalLink(_DEAF, codes(traffic.ROLL_UNDER_WAY, health.SERVICE_STOPPED), is_repetition=True),
     CausalLink(_DEAF, NOT_RUNNING),
