@@ -43,7 +43,7 @@ _CHANGES = "lab/apply lab/reload lab/rules lab/timing lab/undo lab/upgrade"
 _JOINING = "lab/nodes lab/numbers servers/cluster servers/joining servers/pair"
 _PACKAGE = (
     "lab/previous_release lab/service_file servers/ansible servers/distribution_upgrade servers/install_* "
-    "servers/package servers/previous servers/repositories servers/second_python servers/updates"
+    "servers/package servers/previous* servers/repositories servers/second_python servers/updates"
 )
 _CONSOLE = "browser/* lab/nodes servers/console*"
 _DIAGNOSIS = (

@@ -202,7 +202,7 @@ def folder_lacks(
         set_aside[survey["device"]] += survey["bytes"]
         is_former_replica = path in former and survey["stamp"] <= former[path]
         if survey["is_used"]:
-            yield lack("in-use", f"a program works in {path}", "If nobody needs it, end it")
+            yield lack("in-use", f"a program works in {path}", "See which one with `fuser`, and end it")
         elif survey["has_user_data"] and not is_former_replica:
             yield lack("own-data", f"it has data of its own in {path}", "Move them away")
     for path, survey in zip(directories, surveys, strict=True):

@@ -48,9 +48,14 @@ def linked(stories: Iterable[StoryData]) -> list[StoryData]:
 
 
 def last_cause(stories: Sequence[StoryData]) -> StoryData | None:
-    """Return the newest of the linked `stories` that is no echo of another among them."""
+    """Return the newest of the linked `stories` that is no echo of another among them.
+
+    A drill moves nothing, so it comes last only if there is no other story. One ends each move to a spare.
+    """
     known = {story["id"] for story in stories}
-    return next((story for story in reversed(stories) if story.get("echo_of") not in known), None)
+    causes = [story for story in stories if story.get("echo_of") not in known]
+    moves = [story for story in causes if not _is_drill(story)]
+    return (moves or causes)[-1] if causes else None
 
 
 def echoes_of(ident: str, stories: Iterable[StoryData]) -> list[StoryData]:
@@ -93,6 +98,10 @@ def began_ms(story: StoryData, node: str) -> int:
 def began_at(story: StoryData, node: str) -> str:
     """Return `began_ms` in RFC 3339."""
     return utc_of_s(began_ms(story, node) / 1000)
+
+
+def _is_drill(story: StoryData) -> bool:
+    return story["ordered"] and "facts" in story and story["facts"]["kind"] == ModuleEventType.TRIAL_REQUESTED
 
 
 def _common_ms(story: StoryData) -> int:

@@ -95,7 +95,7 @@ class Settings:
         async with self.between_changes():
             self._is_changing = True
         try:
-            await farmd.control.operations.refuse_change(operation)
+            await farmd.operations.refuse_change(operation)
             await pause(0.05)
             answer = self._answer(files := self._wanted(request.body, asks_all=True))
         finally:

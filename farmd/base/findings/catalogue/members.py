@@ -63,7 +63,7 @@ NODE_FAILED = error(
     "node-failed",
     "{node} is failed",
     "Check that {node} is on and that farmd runs there, that its farm.toml has this node's address and cluster name, "
-    "and that no firewall blocks UDP port {port} between the nodes",
+    "and that no firewall blocks UDP port {port} between the nodes. If it is gone for good, let another server join",
     runbook="node-lost",
     events=("member.failed",),
 )

@@ -286,3 +286,12 @@ def test_a_story_of_an_older_release_opens_beside_new_ones(nodes):
 
     assert sorted(nodes.causes()) == [("node1", ["db", "shop"]), ("shop", [])]
     assert render_story(nodes.last())
+
+
+def test_the_drill_of_a_new_standby_does_not_hide_the_lost_node(nodes):
+    nodes.lose_primary()
+    nodes.log(60_000, "node3", "module.trial_requested", module="db")
+    nodes.run(70_000)
+
+    assert nodes.causes()[-1] == ("db", [])
+    assert nodes.last()["about"] == "node1"
