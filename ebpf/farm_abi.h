@@ -505,7 +505,8 @@ struct farm_lease_call {
 	__u64 verb;	   // enum farm_lease_verb
 };
 
-// What `farmctl trace` wants to see. The tracer writes `open` last. After until_ns the filter closes it by itself.
+// What `farmctl debug trace` wants to see. The tracer writes `open` last. After until_ns the filter closes it by
+// itself.
 struct farm_watch {
 	__u32 open;	// 0: nobody looks
 	__u32 verdicts; // those that are wanted: bit N for number N of the kernel's enum xdp_action

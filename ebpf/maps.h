@@ -106,7 +106,7 @@ struct {
 	__type(value, struct farm_session);
 } farm_sessions SEC(".maps");
 
-// Which frames `farmctl trace` wants to see. Written by it; a variable, too.
+// Which frames `farmctl debug trace` wants to see. Written by it; a variable, too.
 struct farm_watch farm_watch SEC(".data.farm_watch");
 
 // The frames that it gets.

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
-// Frames by which farmd proves that filter and fence act (farmd/cluster/filter/proof.py). That a program is attached proves
-// little: another filter may end a frame's way before the fence, and a driver may hide frames from XDP.
+// Frames by which farmd proves that filter and fence act (farmd/cluster/filter/proof.py). That a program is attached
+// proves little: another filter may end a frame's way before the fence, and a driver may hide frames from XDP.
 #ifndef FARM_PROOF_H
 #define FARM_PROOF_H
 

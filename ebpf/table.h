@@ -23,7 +23,8 @@ static __always_inline const struct farm_table *active_table(void)
 	return t;
 }
 
-// Returns the number of the VIP with this address, 0 if it is none. Mirrored by ipv4_home() in farmd/cluster/filter/tables.py.
+// Returns the number of the VIP with this address, 0 if it is none. Mirrored by ipv4_home() in
+// farmd/cluster/filter/tables.py.
 static __always_inline __u32 find_ipv4_vip(const struct farm_table *t, __be32 address)
 {
 	const struct farm_ipv4_slot *slot = &t->ipv4_vips[address * t->ipv4_seed >> FARM_VIP_SHIFT];

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
-// Samples of verdicts for `farmctl trace`. The filter itself writes them, so that frames that it drops in a driver are
-// seen, too. While nobody traces, this costs one load of a variable.
+// Samples of verdicts for `farmctl debug trace`. The filter itself writes them, so that frames that it drops in a
+// driver are seen, too. While nobody traces, this costs one load of a variable.
 #ifndef FARM_TRACE_H
 #define FARM_TRACE_H
 

@@ -63,7 +63,7 @@ struct checksum_options {
 	// and no memo. A slash at a path's end includes all below that directory.
 	const char *only;
 	uint64_t only_bytes; // length of `only`
-	uint32_t unsynced; // a target without a memo does not sync its file system: the caller syncs what was written
+	uint32_t unsynced;   // a target without a memo does not sync its file system: the caller syncs what was written
 };
 
 enum checksum_phase {

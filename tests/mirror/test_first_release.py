@@ -71,9 +71,7 @@ def test_two_migrated_nodes_keep_their_data_and_history_and_replicate_again(node
     one, two = nodes
     folder, address = one.home.parent, free_address()
     arbiter = {"witness": f"witness:{address}", "operator": "operator", "file": f"file:{folder}/register"}[kind]
-    subprocess.run(
-        **python(first, "farmd.cli", "mirror", "keygen", "db", "--out", folder / "keys"), check=True
-    )
+    subprocess.run(**python(first, "farmd.cli", "mirror", "keygen", "db", "--out", folder / "keys"), check=True)
     with ExitStack() as running:
         if kind == "witness":
             running.enter_context(witness(first, folder, address))
