@@ -37,7 +37,7 @@ from farmd.interfaces.cli.command_line import build_app
 from farmd.interfaces.cli.errors import exit_code_table
 from farmd.model.cluster import buckets, nodes
 from farmd.model.network import rules
-from farmd.modules.catalogue import entries
+from farmd.modules.templates.catalogue import entries
 from farmd.status.metrics.catalogue import CATALOGUE
 
 ROOT = Path(__file__).parents[1]

@@ -29,8 +29,8 @@ from typing import Any
 from bench.report import publish, table
 from farmd.client import Client
 from farmd.control.operations.clients import Clients
+from farmd.control.operations.deploying.sync import sync
 from farmd.control.operations.progress import run
-from farmd.control.operations.sync import sync
 from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab

@@ -42,7 +42,7 @@ from farmd.daemon.changes.former_ports import two_databases
 from farmd.daemon.changes.spread_databases import spread_databases
 from farmd.daemon.membership.drain_owners import DrainOwners
 from farmd.daemon.membership.leave import Departure
-from farmd.daemon.network.balancing import LoadBalancing
+from farmd.daemon.network.clients.balancing import LoadBalancing
 from farmd.daemon.policy import member_plans
 from farmd.daemon.policy.explain import explain
 from farmd.daemon.policy.health import shared_groups

@@ -17,15 +17,6 @@ from farmd.cluster.engine.settings.engine_config import TRAFFIC_WANTED, UNWRITTE
 from farmd.cluster.filter.control import Filter
 from farmd.cluster.filter.lone_fence import LoneFence
 from farmd.config.farm.values import Delivery, FarmConfig, Profile
-from farmd.daemon.admin.comparisons import RegularComparisons
-from farmd.daemon.admin.drills import Drills, TimedSwaps
-from farmd.daemon.admin.history import ConnectionHistory
-from farmd.daemon.admin.new_standby import NewStandbys
-from farmd.daemon.admin.notes import StatusNotes
-from farmd.daemon.admin.operations import Operations
-from farmd.daemon.admin.renewal import MirrorRenewal
-from farmd.daemon.admin.stories import Stories
-from farmd.daemon.admin.verdict import VerdictKeeper
 from farmd.daemon.api.health_server import HealthChecks
 from farmd.daemon.api.ports import MonitoringPorts
 from farmd.daemon.changes.reload import Reloader
@@ -42,44 +33,53 @@ from farmd.daemon.membership.tiebreaker import StoreChange, TiebreakerController
 from farmd.daemon.mirrors.register_monitor import RegisterMonitor
 from farmd.daemon.mirrors.registers import Registers, prepare_mirror_keys
 from farmd.daemon.modules import routes as module_routes
-from farmd.daemon.modules.applications import ApplicationUnits
+from farmd.daemon.modules.add_and_remove.giving_back import ServicesGivenBack
 from farmd.daemon.modules.everywhere import ModuleEverywhere
 from farmd.daemon.modules.fence import ApplicationFence
+from farmd.daemon.modules.file_agents.shared_paths import SharedPaths
+from farmd.daemon.modules.file_agents.upload_agents import FormerUploadFolders
+from farmd.daemon.modules.file_agents.upload_folders import UploadFolders
 from farmd.daemon.modules.gaps import ModuleGaps
-from farmd.daemon.modules.giving_back import ServicesGivenBack
-from farmd.daemon.modules.libvirt_guests import LibvirtGuests
 from farmd.daemon.modules.manager import ModuleManager
+from farmd.daemon.modules.preparing.applications import ApplicationUnits
+from farmd.daemon.modules.preparing.libvirt_guests import LibvirtGuests
+from farmd.daemon.modules.preparing.secrets import ApplicationSecrets
+from farmd.daemon.modules.preparing.stacks import ComposeStacks
 from farmd.daemon.modules.proxied_turn import ProxiedTurn
 from farmd.daemon.modules.rolling import RollingNode
-from farmd.daemon.modules.secrets import ApplicationSecrets
-from farmd.daemon.modules.shared_paths import SharedPaths
-from farmd.daemon.modules.stacks import ComposeStacks
-from farmd.daemon.modules.upload_agents import FormerUploadFolders
-from farmd.daemon.modules.upload_folders import UploadFolders
-from farmd.daemon.network.balancing import LoadBalancing
 from farmd.daemon.network.bgp import BgpAnnouncer, BgpMonitor
-from farmd.daemon.network.blocking import ClientBlocks
-from farmd.daemon.network.client_sockets import ClientSockets
-from farmd.daemon.network.connections import SocketCensus
+from farmd.daemon.network.clients.balancing import LoadBalancing
+from farmd.daemon.network.clients.blocking import ClientBlocks
+from farmd.daemon.network.clients.client_sockets import ClientSockets
+from farmd.daemon.network.clients.connections import SocketCensus
+from farmd.daemon.network.clients.keepalive import KeptConnections
+from farmd.daemon.network.clients.limit_refusals import LimitRefusals
+from farmd.daemon.network.clients.orphans import OrphanedClients
+from farmd.daemon.network.clients.traffic import TrafficMonitor
 from farmd.daemon.network.fence import BalancerFence
-from farmd.daemon.network.firewall import FirewallMonitor
 from farmd.daemon.network.following import InterfaceFollower
 from farmd.daemon.network.host import HostController
-from farmd.daemon.network.host_certificates import HostCertificates
-from farmd.daemon.network.keepalive import KeptConnections
-from farmd.daemon.network.limit_refusals import LimitRefusals
-from farmd.daemon.network.link_load import LinkLoad
-from farmd.daemon.network.orphans import OrphanedClients
 from farmd.daemon.network.owner_routes import OwnerRoutes
 from farmd.daemon.network.private_ports import PrivatePorts
-from farmd.daemon.network.proxied_servers import ProxiedServers
-from farmd.daemon.network.proxies import NodeProxies
-from farmd.daemon.network.proxy_blocks import ProxyBlocks
+from farmd.daemon.network.probes.firewall import FirewallMonitor
+from farmd.daemon.network.probes.link_load import LinkLoad
+from farmd.daemon.network.probes.service_probes import ServiceProbes
+from farmd.daemon.network.proxying.host_certificates import HostCertificates
+from farmd.daemon.network.proxying.proxied_servers import ProxiedServers
+from farmd.daemon.network.proxying.proxies import NodeProxies
+from farmd.daemon.network.proxying.proxy_blocks import ProxyBlocks
 from farmd.daemon.network.reminders import VipReminders
-from farmd.daemon.network.service_probes import ServiceProbes
 from farmd.daemon.network.setup import write_ahead
-from farmd.daemon.network.traffic import TrafficMonitor
+from farmd.daemon.planned_work.comparisons import RegularComparisons
+from farmd.daemon.planned_work.drills import Drills, TimedSwaps
+from farmd.daemon.planned_work.new_standby import NewStandbys
+from farmd.daemon.planned_work.operations import Operations
+from farmd.daemon.planned_work.renewal import MirrorRenewal
 from farmd.daemon.policy.health import ModuleHere
+from farmd.daemon.reports.history import ConnectionHistory
+from farmd.daemon.reports.notes import StatusNotes
+from farmd.daemon.reports.stories import Stories
+from farmd.daemon.reports.verdict import VerdictKeeper
 from farmd.daemon.runtime.configs import LocalConfigs
 from farmd.daemon.runtime.context import DaemonLifetime, Ending
 from farmd.daemon.runtime.eligibility import Eligibility

@@ -30,19 +30,11 @@ from farmd.config.farm.values import Member, ServerConfig
 from farmd.control.access.authenticator import Authenticator
 from farmd.control.revisions import folder
 from farmd.control.revisions.archive import RevisionArchive
-from farmd.daemon.admin.access_lists import AccessLists
-from farmd.daemon.admin.certificate import ServerCertificate
-from farmd.daemon.admin.console_jobs import ConsoleJobRoutes
-from farmd.daemon.admin.load import ServerLoad
-from farmd.daemon.admin.openid import OpenIdRoutes
-from farmd.daemon.admin.operations import Operations
-from farmd.daemon.admin.patching import Patching
-from farmd.daemon.admin.scheduler import Scheduler
-from farmd.daemon.admin.sessions import Sessions
-from farmd.daemon.admin.support import SupportRoutes
-from farmd.daemon.admin.upgrade import PackageUpgrade
-from farmd.daemon.admin.uploads import Uploads
-from farmd.daemon.admin.users import Users
+from farmd.daemon.accounts.access_lists import AccessLists
+from farmd.daemon.accounts.certificate import ServerCertificate
+from farmd.daemon.accounts.openid import OpenIdRoutes
+from farmd.daemon.accounts.sessions import Sessions
+from farmd.daemon.accounts.users import Users
 from farmd.daemon.changes.coordinator import ChangeCoordinator
 from farmd.daemon.changes.files import reloaded_files
 from farmd.daemon.changes.former_ports import record_mirror_ports
@@ -55,15 +47,23 @@ from farmd.daemon.membership.lost_members import LostMembers
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.mirrors.orphans import OrphanedMirrors
 from farmd.daemon.mirrors.status import ServerNames
-from farmd.daemon.modules.removals import ModuleRemovals
-from farmd.daemon.modules.restores import RestoreRoutes
+from farmd.daemon.modules.add_and_remove.removals import ModuleRemovals
+from farmd.daemon.modules.file_agents.upload_agents import FormerUploadFolders
+from farmd.daemon.modules.on_mirrors.restores import RestoreRoutes
 from farmd.daemon.modules.stand_down import StandDown, stop_without_daemon
-from farmd.daemon.modules.upload_agents import FormerUploadFolders
-from farmd.daemon.network.peer_watch import PeerWatch
 from farmd.daemon.network.private_ports import PrivatePorts
-from farmd.daemon.network.proxied_servers import FormerProxiedServers
+from farmd.daemon.network.probes.peer_watch import PeerWatch
+from farmd.daemon.network.probes.survey import SurveyRoutes
+from farmd.daemon.network.proxying.proxied_servers import FormerProxiedServers
 from farmd.daemon.network.setup import clear_host, purge_host, purge_or_log, set_up, set_up_unfiltered
-from farmd.daemon.network.survey import SurveyRoutes
+from farmd.daemon.planned_work.console_jobs import ConsoleJobRoutes
+from farmd.daemon.planned_work.operations import Operations
+from farmd.daemon.planned_work.patching import Patching
+from farmd.daemon.planned_work.scheduler import Scheduler
+from farmd.daemon.planned_work.upgrade import PackageUpgrade
+from farmd.daemon.planned_work.uploads import Uploads
+from farmd.daemon.reports.load import ServerLoad
+from farmd.daemon.reports.support import SupportRoutes
 from farmd.daemon.runtime.configs import LocalConfigs, with_interfaces
 from farmd.daemon.runtime.context import Ending
 from farmd.daemon.runtime.peers import ClusterNodes

@@ -20,12 +20,12 @@ from farmd.config.module.folder import load_any
 from farmd.config.module.values import ModuleConfig, ModuleMode
 from farmd.host import cgroups, datafolders, processes, shell, systemd
 from farmd.host.unit_groups import UnitGroups
-from farmd.modules import catalogue
 from farmd.modules.decisions import worker_checks
 from farmd.modules.kinds.choosing import workload_of
 from farmd.modules.machine import RUNNING, ScriptCall, Transition, WaitReason
 from farmd.modules.ocf.application import ApplicationAgents
 from farmd.modules.scripts import ScriptRunner
+from farmd.modules.templates import catalogue
 
 _START, _STOP = "start_both", "stop_both"
 """The steps at which services are started and stopped."""

@@ -49,10 +49,10 @@ from farmd.modules.machine import (
 from farmd.modules.ocf.application import ApplicationAgents
 from farmd.modules.ocf.calls import OcfCalls
 from farmd.modules.outside import DaemonCalls
-from farmd.modules.placement import Placement
 from farmd.modules.retries import rest_s
 from farmd.modules.scripts import ScriptRunner
-from farmd.modules.standby import StandbyScripts
+from farmd.modules.takeover.placement import Placement
+from farmd.modules.takeover.standby import StandbyScripts
 from farmd.modules.untried import UntriedChecks
 from farmd.modules.workers import WorkerCalls, WorkerKeeper, outlook
 

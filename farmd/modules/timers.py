@@ -17,7 +17,7 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from statistics import median_low
 
-from farmd.modules.single_owner import PATIENCE_S
+from farmd.modules.takeover.single_owner import PATIENCE_S
 
 LATE_S = 900
 """A run that has not begun within this time is reported."""

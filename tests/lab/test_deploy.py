@@ -11,8 +11,8 @@ from contextlib import contextmanager
 import pytest
 
 from farmd.client import Client
-from farmd.control.operations import deploy as operation
 from farmd.control.operations.clients import Clients
+from farmd.control.operations.deploying import deploy as operation
 from farmd.control.operations.progress import run
 from farmd.control.operations.record import OperationLog
 from farmd.lab import netns

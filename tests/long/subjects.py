@@ -103,7 +103,9 @@ SUBJECTS = {
     "farmd/cluster/node_tls": f"{_SHARED_PATHS} mirror/tls servers/database servers/registers",
     # The daemon.
     "farmd/daemon": "lab/* servers/* browser/* metrics/* sim/joint/* sim/operations/* released/*",
-    "farmd/daemon/admin": f"{_CONSOLE} lab/stories servers/cluster servers/previous servers/standby_drill",
+    "farmd/daemon/accounts": _CONSOLE,
+    "farmd/daemon/planned_work": f"{_CONSOLE} servers/cluster servers/previous servers/standby_drill servers/spare*",
+    "farmd/daemon/reports": f"{_CONSOLE} {_DIAGNOSIS}",
     "farmd/daemon/api": f"{_CONSOLE} released/* lab/api_pages lab/shortage",
     "farmd/daemon/changes": f"{_CHANGES} {_JOINING} lab/module_add",
     "farmd/daemon/membership": f"{_MEMBERSHIP} {_JOINING} servers/leaving",

@@ -21,7 +21,7 @@ from farmd.cluster.filter.kernel import Program
 from farmd.cluster.filter.lists import KernelBlocks
 from farmd.cluster.filter.reasons import VERDICTS
 from farmd.config.farm.values import AttachMode
-from farmd.daemon.network import limit_refusals
+from farmd.daemon.network.clients import limit_refusals
 from farmd.model.network.networks import pack_network
 from farmd.model.refusals import ConnectionLimits
 from tests.packet.rig import CLIENT4, CLIENT6, CLIENT_MAC, NODE4, NODE_MAC, VIP4, VIP6, Rig, expect

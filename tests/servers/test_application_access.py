@@ -228,7 +228,7 @@ REFUSED = {
     "bank.example.com": {"farm-app.toml": SHOP.replace("shop.example", "bank.example")},
     "outside of its folder": {"/opt/escaped": "x"},
 }
-"""By a part of the refusal. tests/unit/control/operations/test_uploaded_release.py has more."""
+"""By a part of the refusal. tests/unit/control/operations/deploying/test_uploaded_release.py has more."""
 
 
 def test_a_release_that_reaches_beyond_its_application_is_refused_and_changes_nothing(cluster):

@@ -21,7 +21,7 @@ from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.plan import GATEWAY, VIP
-from farmd.modules.takeover import RETURN_S, SILENT_PATIENCE_S
+from farmd.modules.takeover.pair import RETURN_S, SILENT_PATIENCE_S
 from tests.servers.bytecode import install
 from tests.servers.conftest import MakeServers
 from tests.servers.counting import Told, add_counter, ask_counter, asking, go_on

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from farmd.lab.plan import VIP
-from farmd.modules import catalogue
+from farmd.modules.templates import catalogue
 from tests.servers.applications import NODES, sh, wait_serving
 from tests.servers.bytecode import install
 from tests.servers.conftest import MakeServers

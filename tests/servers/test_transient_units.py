@@ -16,7 +16,7 @@ import pytest
 from farmd.host import systemd
 from farmd.lab.lab import Lab
 from farmd.lab.servers import Server
-from farmd.modules.catalogue import validation_script
+from farmd.modules.templates.catalogue import validation_script
 from tests.servers.conftest import MakeServers
 
 pytestmark = pytest.mark.lab

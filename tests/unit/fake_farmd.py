@@ -18,12 +18,12 @@ from pathlib import Path
 from typing import IO, Any
 
 from farmd.base.errors import NotFound, Refused
-from farmd.daemon.admin.support import SupportRoutes
 from farmd.daemon.api import unix_socket
 from farmd.daemon.api.backend import ServerBackend
 from farmd.daemon.api.server import build
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.policy import member_plans
+from farmd.daemon.reports.support import SupportRoutes
 from farmd.daemon.runtime.change_route import Prepared
 from farmd.daemon.runtime.events import EventLog
 from farmd.host.launch import PlainProcesses

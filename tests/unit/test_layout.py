@@ -37,7 +37,7 @@ LAYERS = {
     "mirror": "protocol connection datapath activitylog resync sandbox node *",
     "lab": "",
     "interfaces": "doctor console web cli",
-    "daemon": "policy runtime api changes network mirrors membership modules admin *",
+    "daemon": "policy runtime api changes network mirrors membership modules planned_work reports accounts *",
 }
 """What is at the top of `farmd/`, and in each package its parts, from the ground up. `*` is the rest of a package.
 

@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Lets a node's share follow what its clients get. Start in `core`; `daemon/network/balancing` is its shell."""
+"""Lets a node's share follow what its clients get. Start in `core`; `daemon/network/clients/balancing` is its shell."""

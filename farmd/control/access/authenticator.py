@@ -39,9 +39,9 @@ class Authenticator:
         """
         self._ring = ring
         self.accounts: Accounts = {}
-        """The current accounts, which `farmd.daemon.admin.users` keeps up to date."""
+        """The current accounts, which `farmd.daemon.accounts.users` keeps up to date."""
         self.sign_outs: SignOuts = {}
-        """The ended sessions, which `farmd.daemon.admin.sessions` keeps up to date."""
+        """The ended sessions, which `farmd.daemon.accounts.sessions` keeps up to date."""
         self.has_caught_up = asyncio.Event()
         """Cleared while a farmd that has just started asks the other nodes for both lists."""
         self.has_caught_up.set()

@@ -12,7 +12,7 @@ from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import ModuleConfig
 from farmd.model.database_ports import DATABASE_PORTS
 from farmd.model.network.rules import Protocol, Rule
-from farmd.modules import catalogue
+from farmd.modules.templates import catalogue
 
 _PROXIES = ("haproxy", "nginx", "pgbouncer", "pgpool*", "proxysql", "maxscale", "mysqlrouter")
 """Units that listen at a database's port, and keep no data."""

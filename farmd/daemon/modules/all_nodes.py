@@ -10,7 +10,7 @@ from math import inf
 from farmd.base.net.tcp_probe import refusal
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import AllFail
-from farmd.daemon.network.proxies import NodeProxies
+from farmd.daemon.network.proxying.proxies import NodeProxies
 from farmd.daemon.policy.eligibility import MODULE
 from farmd.daemon.policy.health import unserved
 from farmd.daemon.policy.snapshot import Snapshot
@@ -23,8 +23,8 @@ from farmd.model.cluster.nodes import MAX_WEIGHT, NodeId
 from farmd.model.cluster.unavailability import Unavailability
 from farmd.model.network.rules import NO_RULE, Affinity, Protocol, Rule, with_listeners
 from farmd.model.runtime.events import EventType
-from farmd.modules.placement import Placement
 from farmd.modules.supervisor import ModuleSupervisor
+from farmd.modules.takeover.placement import Placement
 from farmd.modules.turns import RestartTurns, Turn
 
 _POLL_S = 0.5

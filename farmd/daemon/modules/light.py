@@ -25,7 +25,7 @@ from farmd.daemon.modules.agents import OcfAgents
 from farmd.daemon.modules.fence import ApplicationGroups
 from farmd.daemon.modules.hooks import ModuleHooks
 from farmd.daemon.modules.job_freezer import JobFreezer
-from farmd.daemon.modules.pair import PrimaryStandby
+from farmd.daemon.modules.on_mirrors.pair import PrimaryStandby
 from farmd.daemon.modules.services import StraySweep
 from farmd.daemon.modules.shares import own_group
 from farmd.daemon.policy.eligibility import MET, MODULE, Condition, ConditionState, unknown, unmet
@@ -35,13 +35,13 @@ from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.cluster.unavailability import Unavailability
 from farmd.model.runtime.events import EventType, ModuleEventType
-from farmd.modules.colocation import Colocation
 from farmd.modules.machine import ModuleState, Readiness, WaitReason
 from farmd.modules.outside import EmitWithCause
-from farmd.modules.placement import Placement
-from farmd.modules.preference import STEP_DOWN, Preference
-from farmd.modules.single_owner import OwnerSeen, SingleOwner
 from farmd.modules.supervisor import ModuleSupervisor
+from farmd.modules.takeover.colocation import Colocation
+from farmd.modules.takeover.placement import Placement
+from farmd.modules.takeover.preference import STEP_DOWN, Preference
+from farmd.modules.takeover.single_owner import OwnerSeen, SingleOwner
 from farmd.modules.workers import ASIDE_S
 from farmd.status.stories.book import FORMER_OWNERS
 

@@ -31,24 +31,24 @@ from farmd.config.module.pair import mirror_of
 from farmd.config.module.values import ApplicationMark, BootPolicy, OtherModule
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.mirrors.promotion import named_loss
+from farmd.daemon.modules.add_and_remove.change_plan import plan_change
+from farmd.daemon.modules.add_and_remove.removed import RemovedMirrors
 from farmd.daemon.modules.agents import OcfAgents
 from farmd.daemon.modules.all_nodes import AllNodes
-from farmd.daemon.modules.change_plan import plan_change
 from farmd.daemon.modules.command_plans import COMMANDS, SWITCHES, command_plan, standby_drill_plan, switchover_plan
 from farmd.daemon.modules.light import WILLS, RestingInstances, SingleInstance
-from farmd.daemon.modules.pair import PrimaryStandby
-from farmd.daemon.modules.pair_clients import clients_here
-from farmd.daemon.modules.prerequisites import ModulePrerequisites
+from farmd.daemon.modules.on_mirrors.pair import PrimaryStandby
+from farmd.daemon.modules.on_mirrors.pair_clients import clients_here
+from farmd.daemon.modules.preparing.prerequisites import ModulePrerequisites
 from farmd.daemon.modules.remote_resources import RemoteResources, remote_names
-from farmd.daemon.modules.removed import RemovedMirrors
 from farmd.daemon.modules.shares import ModuleShares
 from farmd.daemon.modules.shortage import ShortageMonitor
 from farmd.daemon.modules.stand_down import stop_module
+from farmd.daemon.modules.standby_readiness.trial import StandbyTrial
 from farmd.daemon.modules.status import DecisionLog, application_part, data_of, module_findings
 from farmd.daemon.modules.timers import ModuleTimers
-from farmd.daemon.modules.trial import StandbyTrial
 from farmd.daemon.network.local_routes import LocalRoutes
-from farmd.daemon.network.proxies import NodeProxies
+from farmd.daemon.network.proxying.proxies import NodeProxies
 from farmd.daemon.policy.eligibility import MODULE, unknown
 from farmd.daemon.policy.health import is_in_force
 from farmd.daemon.runtime.change_route import Prepared
@@ -69,11 +69,11 @@ from farmd.modules import memory
 from farmd.modules.application import remove_old_overrides
 from farmd.modules.apps import layout
 from farmd.modules.checks.sharing import SharedCommands
-from farmd.modules.colocation import followed_by
 from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.outside import DaemonCalls, EmitWithCause
-from farmd.modules.placement import Placement
 from farmd.modules.supervisor import ModuleSupervisor
+from farmd.modules.takeover.colocation import followed_by
+from farmd.modules.takeover.placement import Placement
 from farmd.modules.warming import keep_warm
 
 _DRAIN_CHECK_S = 2.5

@@ -16,7 +16,7 @@ from farmd.cluster.balancing.tallies import Symptom, Votes
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.proxying import upstreams
-from farmd.daemon.network.proxies import NodeProxies
+from farmd.daemon.network.proxying.proxies import NodeProxies
 from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.host.net import sockets

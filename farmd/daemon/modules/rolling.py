@@ -23,9 +23,9 @@ from farmd.config.farm.values import FarmConfig
 from farmd.daemon.modules.manager import ModuleManager
 from farmd.daemon.modules.proxied_turn import ProxiedTurn
 from farmd.daemon.modules.requests import RollBody, ScriptBody, StageBody
-from farmd.daemon.network.balancing import LoadBalancing
-from farmd.daemon.network.client_sockets import ClientSockets
-from farmd.daemon.network.keepalive import KeptConnections
+from farmd.daemon.network.clients.balancing import LoadBalancing
+from farmd.daemon.network.clients.client_sockets import ClientSockets
+from farmd.daemon.network.clients.keepalive import KeptConnections
 from farmd.daemon.policy.eligibility import MET, unmet
 from farmd.daemon.policy.health import shared_groups
 from farmd.daemon.policy.rolling import canary_percent, concerned, group_state, on_all_nodes

@@ -27,13 +27,13 @@ from farmd.base.privacy import private
 from farmd.base.terminal import printable_line
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.reach import refuse_unfit_clients
-from farmd.daemon.modules import plan as module_plan
+from farmd.daemon.modules.add_and_remove import plan as module_plan
 from farmd.daemon.modules.command_plans import backup_plan
-from farmd.daemon.modules.footprint import InstallationData, installation
 from farmd.daemon.modules.journal import module_journal
 from farmd.daemon.modules.manager import ModuleManager
-from farmd.daemon.modules.owners import ParentsData, ids_here, parents_here
+from farmd.daemon.modules.on_mirrors.owners import ParentsData, ids_here, parents_here
 from farmd.daemon.modules.requests import CommandBody, DirectoriesBody, OwnerNamesBody
+from farmd.daemon.modules.standby_readiness.footprint import InstallationData, installation
 from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute, Query
@@ -53,10 +53,10 @@ from farmd.model.plans import Consent
 from farmd.model.rolling import CheckOutcomes
 from farmd.model.runtime.callers import AccessRole
 from farmd.model.runtime.resources import ResourceState
-from farmd.modules import catalogue
 from farmd.modules.backup_record import BackupRecord
 from farmd.modules.check_now import check_now
-from farmd.modules.widening import with_reach
+from farmd.modules.templates import catalogue
+from farmd.modules.templates.widening import with_reach
 
 ADMIN, CONTROL = AccessRole.ADMIN, AccessRole.CONTROL
 _LONGEST_CHECKS_MS = 600_000

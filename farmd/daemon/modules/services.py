@@ -10,8 +10,8 @@ from contextlib import suppress
 
 from farmd.base.errors import FarmError
 from farmd.host import systemd
-from farmd.modules import catalogue
 from farmd.modules.supervisor import ModuleSupervisor
+from farmd.modules.templates import catalogue
 
 _WITHIN_S = 60.0
 """After this long the module moves anyway: the application may hang."""

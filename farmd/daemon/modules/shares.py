@@ -19,7 +19,7 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.values.requests import SetWeight
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import AllFail, ModuleConfig
-from farmd.daemon.modules.pair import PrimaryStandby
+from farmd.daemon.modules.on_mirrors.pair import PrimaryStandby
 from farmd.daemon.policy.eligibility import MET, MODULE, unmet
 from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult

@@ -26,8 +26,8 @@ from farmd.config.module.values import ModuleConfig, ModuleMode
 from farmd.control.access import application_secrets
 from farmd.daemon.mirrors import registers
 from farmd.daemon.mirrors.manager import Mirrors
-from farmd.daemon.modules import shared_paths
 from farmd.daemon.modules.fence import ApplicationGroups
+from farmd.daemon.modules.file_agents import shared_paths
 from farmd.daemon.modules.job_freezer import JobFreezer
 from farmd.daemon.runtime.context import DaemonContext
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult

@@ -35,9 +35,9 @@ from farmd.cluster.filter.control import Filter
 from farmd.cluster.filter.routes import duplicate_macs
 from farmd.cluster.filter.safeguards import SafeguardCheck
 from farmd.config.farm.values import Delivery, FarmConfig
-from farmd.daemon.network.address_conflicts import AddressConflicts
-from farmd.daemon.network.forwarding import ForwardingProbes
-from farmd.daemon.network.listeners import UnservedRules
+from farmd.daemon.network.probes.address_conflicts import AddressConflicts
+from farmd.daemon.network.probes.forwarding import ForwardingProbes
+from farmd.daemon.network.probes.listeners import UnservedRules
 from farmd.daemon.policy.health import named
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor

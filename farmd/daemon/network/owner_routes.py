@@ -17,7 +17,7 @@ from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.host.net.changes import KernelChanges
 from farmd.host.vips import owner_routes
 from farmd.model.runtime.events import EventType
-from farmd.modules.single_owner import PATIENCE_S
+from farmd.modules.takeover.single_owner import PATIENCE_S
 
 _REST_FACTOR = 20
 """After a pass over all routes it rests this many times as long: a busy router's kernel always has news."""

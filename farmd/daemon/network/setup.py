@@ -11,7 +11,7 @@ from farmd.base.log import log
 from farmd.cluster.engine.config_store import KeyedConfig
 from farmd.cluster.filter.control import Filter, purge
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.network.connections import OldConnections
+from farmd.daemon.network.clients.connections import OldConnections
 from farmd.daemon.network.local_routes import before_vips
 from farmd.daemon.runtime.configs import LocalConfigs, with_interfaces
 from farmd.host.frames import reach

@@ -100,7 +100,7 @@ class SyncAgent:
         `paths` are the shared paths that it was deploying. With `revert` None, only the operation's lease is ended.
         """
         from farmd.control.operations.clients import Clients  # Seldom needed, and this process stays small.
-        from farmd.control.operations.orphan import go_back_alone
+        from farmd.control.operations.deploying.orphan import go_back_alone
 
         go_back_alone(Clients(Path(self._settings.api_socket)), roll, paths, revert)
 

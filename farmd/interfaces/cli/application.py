@@ -18,12 +18,13 @@ from farmd.client import Client
 from farmd.config.app.reader import parse_app, read_app_text
 from farmd.config.app.values import APP_FILE
 from farmd.config.upload_folders import application_uploads
-from farmd.control.operations import archive, follower
+from farmd.control.operations import follower
 from farmd.control.operations.apps.deploy import AppOrder
 from farmd.control.operations.apps.plan import plan_release, show_plan
 from farmd.control.operations.apps.working_copy import copy_release
+from farmd.control.operations.deploying import archive
+from farmd.control.operations.deploying.sync import left_out_text
 from farmd.control.operations.progress import Steps
-from farmd.control.operations.sync import left_out_text
 from farmd.interfaces.cli.cluster.firewall import offer_for_module
 from farmd.interfaces.cli.output import print_note
 from farmd.interfaces.cli.release_plan import show_release_plans

@@ -33,8 +33,8 @@ from farmd.base.net.codec import to_json
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.config.module.acme_accounts import LETS_ENCRYPT, find_accounts
 from farmd.config.module.sharing import CERTBOT_CHALLENGES, certbot_module
+from farmd.control.operations.deploying.sync import sync
 from farmd.control.operations.progress import is_restarting, retry, run, wait
-from farmd.control.operations.sync import sync
 from farmd.interfaces.cli.consent import plan_text
 from farmd.interfaces.cli.output import print_note
 from farmd.interfaces.cli.session import Session, verb
@@ -214,7 +214,7 @@ def _missing_module(*, is_for_proxy: bool) -> _CertbotModule | None:
 
 
 def _add_module(session: Session, module: _CertbotModule, *, yes: bool) -> None:
-    from farmd.control.operations.module_add import NewModule, add_module
+    from farmd.control.operations.module_changes.module_add import NewModule, add_module
     from farmd.interfaces.cli.module.install import terminal_operator
 
     with tempfile.TemporaryDirectory(prefix="farmctl-") as folder:

@@ -19,7 +19,7 @@ from farmd.interfaces.cli.output import say
 from farmd.interfaces.cli.overview import command_path_in, positional_words
 from farmd.interfaces.cli.session import ALL, Session
 
-_TEMPLATES = Path(__file__).parents[2] / "modules/ready"
+_TEMPLATES = Path(__file__).parents[2] / "modules/templates/ready"
 _TIMEOUT_S = 0.2
 
 

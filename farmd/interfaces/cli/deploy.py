@@ -20,10 +20,11 @@ from farmd.base.findings.catalogue.rolling import DEPLOY_SOURCE_MISSING
 from farmd.base.findings.catalogue.sync import NOT_A_RELEASE
 from farmd.base.terminal import printable
 from farmd.config.app.values import APP_FILE
-from farmd.control.operations import archive, follower
-from farmd.control.operations.deploy import find_target
+from farmd.control.operations import follower
+from farmd.control.operations.deploying import archive
+from farmd.control.operations.deploying.deploy import find_target
+from farmd.control.operations.deploying.sync import sync
 from farmd.control.operations.progress import Steps
-from farmd.control.operations.sync import sync
 from farmd.interfaces.cli.operation import AbortOption, AttachOption, ResumeOption, steered
 from farmd.interfaces.cli.options import LastNodeOption, WithinOption, YesOption
 from farmd.interfaces.cli.output import print_note

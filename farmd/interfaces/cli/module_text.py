@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from farmd.base.phrases import counted, state_word
 from farmd.base.terminal import printable
-from farmd.control.operations.module_condition import fault_of
+from farmd.control.operations.module_changes.module_condition import fault_of
 from farmd.interfaces.cli.output import Style, age, table
 
 if TYPE_CHECKING:

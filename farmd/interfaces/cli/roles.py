@@ -11,7 +11,7 @@ import typer
 
 from farmd.base.errors import NotFound, Refused
 from farmd.base.findings.catalogue.usage import FORCE_NEEDS_STANDALONE, PROMOTION_IS_LOCAL
-from farmd.control.operations.switchover import primary_of
+from farmd.control.operations.module_changes.switchover import primary_of
 from farmd.interfaces.cli.mirror import commands as mirrors
 from farmd.interfaces.cli.module import commands as modules
 from farmd.interfaces.cli.session import Session, verb

@@ -13,11 +13,12 @@ from farmd.base.findings.catalogue.stacks import NO_SUCH_STACK, STACK_USAGE
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.base.terminal import printable
 from farmd.client import Client
-from farmd.control.operations import archive, follower
+from farmd.control.operations import follower
 from farmd.control.operations.apps.plan import module_texts
 from farmd.control.operations.compose.deploy import KIND_NAME, StackOrder
 from farmd.control.operations.compose.release import stack_modules
 from farmd.control.operations.compose.update import modules_from, plan_updates, update_stacks
+from farmd.control.operations.deploying import archive
 from farmd.interfaces.cli.cluster.firewall import offer_for_module
 from farmd.interfaces.cli.release_plan import show_release_plans
 from farmd.interfaces.cli.remote_deploy import deploy_remotely

@@ -13,8 +13,8 @@ import typer
 from farmd.base.findings.catalogue.applications import APPLICATION_ROLLS_BACK_ALONE
 from farmd.base.net.codec import from_json
 from farmd.config import stacks
-from farmd.control.operations import sync as operation
-from farmd.control.operations.deploy import publish_or_roll_back
+from farmd.control.operations.deploying import sync as operation
+from farmd.control.operations.deploying.deploy import publish_or_roll_back
 from farmd.control.operations.progress import Progress, Steps
 from farmd.interfaces.cli.consent import plan_text
 from farmd.interfaces.cli.session import Session, verb

@@ -2,8 +2,8 @@
 """Why something failed over: one sentence, and what every node did meanwhile, in milliseconds.
 
 `book` says which events begin a story and when it is over, `sentence` says what happened, `timeline` shows the nodes:
-all three are pure. `notice` sends the text by mail and webhook. `farmd.daemon.admin.stories` joins them. A fault that
-moves nothing gets a story, too: `changes` says when, from the verdict that `farmd.daemon.admin.verdict` keeps.
+all three are pure. `notice` sends the text by mail and webhook. `farmd.daemon.reports.stories` joins them. A fault that
+moves nothing gets a story, too: `changes` says when, from the verdict that `farmd.daemon.reports.verdict` keeps.
 `facts` records what `farmd.status.diagnosis.echoes` needs to put a story under its cause.
 
 Each failover has one author, so people get one message: the lowest node of the new view, or a module's own node. A

@@ -19,7 +19,7 @@ from farmd.cluster.protocol.core import Node
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.daemon.membership.tiebreaker import TiebreakerController
 from farmd.daemon.mirrors.manager import Mirrors
-from farmd.daemon.modules.pair import PrimaryStandby
+from farmd.daemon.modules.on_mirrors.pair import PrimaryStandby
 from farmd.daemon.modules.shares import ModuleShares
 from farmd.daemon.modules.shortage import ShortageMonitor
 from farmd.daemon.policy.eligibility import MODULE, unknown

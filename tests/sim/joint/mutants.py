@@ -17,11 +17,11 @@ from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.tiebreaker import Tiebreaker, VoteRecord
 from farmd.cluster.protocol.values.settings import NEVER_NS, Settings
 from farmd.daemon.mirrors.manager import Mirrors
-from farmd.daemon.modules import replica
-from farmd.daemon.modules.pair import PrimaryStandby
-from farmd.daemon.modules.readiness import PairReadiness
+from farmd.daemon.modules.on_mirrors import replica
+from farmd.daemon.modules.on_mirrors.pair import PrimaryStandby
 from farmd.daemon.modules.services import StraySweep
 from farmd.daemon.modules.shortage import ShortageMonitor
+from farmd.daemon.modules.standby_readiness.readiness import PairReadiness
 from farmd.mirror.node.arbitration import arbiters
 from farmd.mirror.node.calls import AgentCalls
 from farmd.mirror.node.monitors.old_application import OldApplication
@@ -29,9 +29,9 @@ from farmd.mirror.protocol.state import MirrorPhase, MirrorState
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.cluster.view import VoterSet
 from farmd.model.mirror.arbiter import Claim, Register, RegisterAnswer
-from farmd.modules import takeover
 from farmd.modules.machine import ModuleCommand, ModuleMachine
-from farmd.modules.takeover import AllowApplication, PairCommand, PairSeen, ReplicaRole, TakeoverMachine
+from farmd.modules.takeover import pair as takeover
+from farmd.modules.takeover.pair import AllowApplication, PairCommand, PairSeen, ReplicaRole, TakeoverMachine
 from farmd.registers import majority
 from farmd.registers.majority import Answers
 from farmd.registers.voter import Voter, VoterAnswer, VoterAsk

@@ -16,11 +16,12 @@ from farmd.config.farm import reader
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.module.reader import parse_module
 from farmd.config.module.values import CheckKind
-from farmd.daemon.modules import all_nodes, light, manager, shared_paths
+from farmd.daemon.modules import all_nodes, light, manager
 from farmd.daemon.modules.fence import ApplicationGroups
+from farmd.daemon.modules.file_agents import shared_paths
 from farmd.daemon.modules.job_freezer import JobFreezer
 from farmd.daemon.network.local_routes import LocalRoutes
-from farmd.daemon.network.proxies import NodeProxies
+from farmd.daemon.network.proxying.proxies import NodeProxies
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.weights import OwnWeights
 from farmd.modules import checking

@@ -14,18 +14,19 @@ from farmd.base.files.writer import PatientWriter
 from farmd.cluster.node_tls.keys import Keys
 from farmd.daemon.membership import tiebreaker
 from farmd.daemon.modules import shortage
-from farmd.daemon.modules.footprint import FootprintMonitor
-from farmd.daemon.modules.readiness import PairReadiness
-from farmd.daemon.network import firewall
+from farmd.daemon.modules.standby_readiness.footprint import FootprintMonitor
+from farmd.daemon.modules.standby_readiness.readiness import PairReadiness
+from farmd.daemon.network.probes import firewall
 from farmd.daemon.runtime import process
 from farmd.daemon.runtime.controller import StepResult
 from farmd.host import systemd
 from farmd.host.cgroups import ControlGroup
 from farmd.mirror.node import status
 from farmd.mirror.node.arbitration import readiness
-from farmd.modules import catalogue, checking, memory
+from farmd.modules import checking, memory
 from farmd.modules.checks import watch
 from farmd.modules.scripts import ScriptRunner
+from farmd.modules.templates import catalogue
 from farmd.registers import voters
 from tests.sim.joint.daemon import AgentLine
 from tests.sim.joint.process import may_fail, run_coroutine_threadsafe, running

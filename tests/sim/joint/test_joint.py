@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from farmd.modules.takeover import PAIR_TRANSITIONS, TakeoverMachine
+from farmd.modules.takeover.pair import PAIR_TRANSITIONS, TakeoverMachine
 from tests.sim.arrows import differences, gone
 from tests.sim.joint import aimed
 from tests.sim.joint.history import JointHistory, formed, play

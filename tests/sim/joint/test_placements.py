@@ -5,7 +5,7 @@ import pytest
 
 from farmd.base.findings.catalogue.modules import CHECK_NOT_RUN, STANDBY_STOPPED
 from farmd.cluster.protocol.values.requests import Drain, Ready
-from farmd.daemon.modules import shared_paths
+from farmd.daemon.modules.file_agents import shared_paths
 from farmd.daemon.modules.light import SingleInstance
 from farmd.daemon.policy.eligibility import MET, unmet
 from farmd.daemon.runtime.eligibility import Eligibility

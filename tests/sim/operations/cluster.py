@@ -15,11 +15,12 @@ from functools import partial
 from farmd.base.files.state_file import StateFile
 from farmd.client import Client
 from farmd.control.operations import __main__ as operation_process
-from farmd.control.operations import change, record, upgrade
-from farmd.control.operations.cluster_folder import InForce
+from farmd.control.operations import change, record
+from farmd.control.operations.apply.cluster_folder import InForce
+from farmd.control.operations.nodes import upgrade
 from farmd.daemon import farm_backend
-from farmd.daemon.admin import operations
 from farmd.daemon.modules.rolling import RollLease
+from farmd.daemon.planned_work import operations
 from farmd.daemon.runtime import change_route
 from farmd.model.runtime.events import EventType
 from tests.sim.operations import api

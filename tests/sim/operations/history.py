@@ -13,7 +13,8 @@ from pathlib import Path
 from farmd.base.errors import FarmError
 from farmd.base.findings.catalogue.runner import OPERATION_OVERDUE
 from farmd.base.net.codec import to_json
-from farmd.control.operations import apply_folder, follower
+from farmd.control.operations import follower
+from farmd.control.operations.apply import apply_folder
 from farmd.control.operations.clients import Clients
 from farmd.control.revisions.files import ClusterFiles
 from farmd.model.operations import UpgradeOrder

@@ -3,11 +3,13 @@
 
 from dataclasses import dataclass, replace
 
-from farmd.control.operations import apply_folder, book, orphan
+from farmd.control.operations import book
+from farmd.control.operations.apply import apply_folder
+from farmd.control.operations.deploying import orphan
 from farmd.control.operations.rolling import Roll
-from farmd.daemon.admin.operations import Operations
 from farmd.daemon.membership.drain_owners import DrainOwners
 from farmd.daemon.modules.rolling import RollingNode
+from farmd.daemon.planned_work.operations import Operations
 from farmd.daemon.runtime.controller import StepResult
 from tests.sim.operations.history import FAULTS
 from tests.sim.operations.server import returning

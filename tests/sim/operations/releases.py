@@ -8,8 +8,8 @@ from functools import partial
 from farmd.base.envelope import error_data
 from farmd.base.errors import FarmError
 from farmd.base.findings.catalogue.sync import DEPLOY_ABANDONED, SYNC_BUSY
-from farmd.control.operations import orphan
 from farmd.control.operations.clients import Clients
+from farmd.control.operations.deploying import orphan
 from farmd.files.shared_paths.turns import ABANDONED_S
 from tests.sim.operations.scheduler import pause
 from tests.sim.operations.settings import PATH

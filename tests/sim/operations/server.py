@@ -9,11 +9,11 @@ from types import SimpleNamespace
 from farmd.base.findings.catalogue.module_commands import NO_SUCH_MODULE
 from farmd.cluster.protocol.values.requests import Drain
 from farmd.control.operations import __main__ as operation_process
-from farmd.daemon.admin.operations import Operations
 from farmd.daemon.api.server import _Api
 from farmd.daemon.farm_backend import DaemonBackend
 from farmd.daemon.membership.drain_owners import DrainOwners
 from farmd.daemon.modules.rolling import RollingNode
+from farmd.daemon.planned_work.operations import Operations
 from farmd.daemon.policy.eligibility import MET
 from farmd.daemon.runtime.change_route import ChangeRoute
 from tests.sim.operations import views

@@ -20,9 +20,9 @@ from farmd.base.findings.catalogue.module_commands import MODULE_IS_ELSEWHERE, N
 from farmd.base.net.codec import to_json
 from farmd.config.edit import Set, edit
 from farmd.control.revisions.files import ClusterFiles, StoredFile
-from farmd.daemon.admin.new_standby import NewStandbys
 from farmd.daemon.membership.absence import AbsenceWatch
-from farmd.daemon.modules import spares
+from farmd.daemon.modules.standby_readiness import spares
+from farmd.daemon.planned_work.new_standby import NewStandbys
 from farmd.model.new_standby import NEW_STANDBY, SpareLack, SpareNeeds
 from farmd.model.patching import PatchOrder
 from farmd.model.rolling import ModuleRollOrder

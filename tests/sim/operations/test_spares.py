@@ -6,7 +6,7 @@ from itertools import pairwise
 
 import pytest
 
-from farmd.daemon.admin.operations import Operations
+from farmd.daemon.planned_work.operations import Operations
 from farmd.daemon.policy import new_standby as policy
 from tests.sim.batches import batches
 from tests.sim.operations.scheduler import pause

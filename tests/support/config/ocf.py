@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from farmd.model.module_options import ReadyOptions
-from farmd.modules import catalogue
+from farmd.modules.templates import catalogue
 
 
 def hetzner_template(vip: str, port: int, endpoint: str) -> str:

@@ -23,13 +23,13 @@ from farmd.config.module.scripts import CALLED
 from farmd.config.module.source import name_of
 from farmd.config.module.values import CheckKind, ModuleCheck
 from farmd.config.safekit.package import load_package
-from farmd.daemon.modules import trial_job
+from farmd.daemon.modules.standby_readiness import trial_job
 from farmd.interfaces.cli.module.install import check
 from farmd.interfaces.cli.session import Session
-from farmd.modules import standby
 from farmd.modules.checks.kinds import build
 from farmd.modules.checks.probe import CheckContext
 from farmd.modules.machine import TRANSITIONS, ModuleState
+from farmd.modules.takeover import standby
 from tests.unit.config.samples import FARM, MODULE, SAVED, USERCONFIG
 
 SCRIPT = "#!/bin/sh\necho ran\n"

@@ -42,7 +42,7 @@ from farmd.daemon.changes.startup import examine, load_at_start
 from farmd.daemon.local_farm import LocalFarm
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.mirrors.orphans import OrphanedMirrors
-from farmd.daemon.modules.removed import RemovedMirrors
+from farmd.daemon.modules.add_and_remove.removed import RemovedMirrors
 from farmd.model.cluster.nodes import MemberState
 from tests.raising import raises_kind, raises_variant
 from tests.support.daemon.lifetime import (

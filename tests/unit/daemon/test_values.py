@@ -21,12 +21,12 @@ from farmd.cluster.filter.control import Probe
 from farmd.cluster.filter.reasons import Reason, Verdict
 from farmd.config.farm.values import FarmConfig, Profile
 from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
-from farmd.daemon.admin.history import ConnectionHistory
-from farmd.daemon.modules.plan import no_failover_warning
+from farmd.daemon.modules.add_and_remove.plan import no_failover_warning
 from farmd.daemon.modules.status import DecisionLog, decisions
 from farmd.daemon.policy.explain import explain
 from farmd.daemon.policy.probe_frames import ProbeFlow, probe_frames
 from farmd.daemon.policy.status import LocalFacts, farm_status
+from farmd.daemon.reports.history import ConnectionHistory
 from farmd.daemon.runtime.events import EventLog
 from farmd.interfaces.console.seen import Seen
 from farmd.interfaces.console.views.overview import remedy_link

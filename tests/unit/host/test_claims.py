@@ -19,7 +19,7 @@ from scapy.layers.l2 import ARP, Ether
 from scapy.packet import Packet
 
 from farmd.config.farm.values import Delivery
-from farmd.daemon.network import address_conflicts
+from farmd.daemon.network.probes import address_conflicts
 from farmd.host.frames import claims, neighbour
 from farmd.host.frames.packet_filter import Instruction, attach
 from farmd.model.network.rules import Address

@@ -16,8 +16,8 @@ from farmd.base.findings.catalogue.reach import PORTS_UNGUARDED, START_UNGUARDED
 from farmd.client import Client
 from farmd.config.farm import reader
 from farmd.config.module.reader import parse_module
-from farmd.daemon.network import firewall
 from farmd.daemon.network.private_ports import PrivatePorts
+from farmd.daemon.network.probes import firewall
 from farmd.daemon.runtime.routes import read_body
 from farmd.host.firewall import needs, private
 from tests.raising import raises_kind

@@ -3,7 +3,7 @@
 
 import pytest
 
-from farmd.modules import catalogue
+from farmd.modules.templates import catalogue
 
 POSTGRESQL = next(entry for entry in catalogue.entries() if entry.name == "postgresql")
 

@@ -6,7 +6,7 @@ import os
 import pytest
 
 from farmd.host import settings_files
-from farmd.modules import discovery
+from farmd.modules.templates import discovery
 
 
 @pytest.mark.parametrize(

@@ -24,14 +24,14 @@ from farmd.config.module.proxy_text import PROXY_MODULE
 from farmd.control.operations import clock
 from farmd.control.operations.apps.modules import await_removal, change_modules, living_nodes
 from farmd.control.operations.apps.plan import AppPlan, module_texts, plan_release, release_file
-from farmd.control.operations.archive import remove_unpacked, unpack
 from farmd.control.operations.clients import Clients
-from farmd.control.operations.deploy import KIND as RELEASE_KIND
-from farmd.control.operations.deploy import release_plan, run_release_order
+from farmd.control.operations.deploying.archive import remove_unpacked, unpack
+from farmd.control.operations.deploying.deploy import KIND as RELEASE_KIND
+from farmd.control.operations.deploying.deploy import release_plan, run_release_order
+from farmd.control.operations.deploying.sync import sync
 from farmd.control.operations.planning import member_status, serving_nodes
 from farmd.control.operations.progress import Progress, Steps, run, uninterrupted, wait
 from farmd.control.operations.runner import OperationKind, Run
-from farmd.control.operations.sync import sync
 from farmd.model.plans import ChangePlan, PlanStep
 from farmd.model.rolling import START_S, ReleaseOrder
 from farmd.modules.apps import layout

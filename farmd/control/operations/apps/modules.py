@@ -12,7 +12,7 @@ from farmd.base.phrases import listed
 from farmd.control.operations.apps.plan import module_texts
 from farmd.control.operations.change import commit, wait_in_force
 from farmd.control.operations.clients import Clients
-from farmd.control.operations.module_change import nodes_of
+from farmd.control.operations.module_changes.module_change import nodes_of
 from farmd.control.operations.progress import Progress, Steps, wait
 from farmd.model.cluster.nodes import SILENT
 from farmd.modules.apps import layout

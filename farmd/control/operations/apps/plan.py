@@ -19,8 +19,8 @@ from farmd.config.positions import ValidationError
 from farmd.config.toml_text import config_error
 from farmd.control.operations.change import patient_client
 from farmd.control.operations.clients import Clients
+from farmd.control.operations.deploying.sync import sync
 from farmd.control.operations.progress import Progress, Steps, run
-from farmd.control.operations.sync import sync
 from farmd.modules.apps import layout
 from farmd.modules.apps.account import is_user_taken, listening_ports
 from farmd.modules.apps.jobs import schedule_errors

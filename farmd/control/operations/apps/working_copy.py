@@ -14,7 +14,7 @@ from farmd.base.errors import reason_and_file
 from farmd.base.files import checkout
 from farmd.base.findings.catalogue.applications import RELEASE_NOT_COPIED
 from farmd.config.app.values import APP_FILE
-from farmd.control.operations import archive
+from farmd.control.operations.deploying import archive
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,16 +20,17 @@ from farmd.config.app.value_types import is_app_name
 from farmd.config.module.declared_data import with_declared_data
 from farmd.config.module.extend import with_affinity, with_data_settings, with_uploads
 from farmd.config.module.reach import refuse_unfit_clients, with_allow_from
-from farmd.control.operations import archive, follower
-from farmd.control.operations.add_plan import GUESSED, propose
+from farmd.control.operations import follower
 from farmd.control.operations.apps.plan import module_texts, proxy_change
 from farmd.control.operations.change import patient_client
 from farmd.control.operations.clients import Clients
 from farmd.control.operations.compose import release
 from farmd.control.operations.compose.deploy import KIND_NAME, StackOrder
-from farmd.control.operations.first_drill import prove_standby
-from farmd.control.operations.module_add import NewModule, plan_mirror
-from farmd.control.operations.module_change import refuse_other_edits
+from farmd.control.operations.deploying import archive
+from farmd.control.operations.module_changes.add_plan import GUESSED, propose
+from farmd.control.operations.module_changes.first_drill import prove_standby
+from farmd.control.operations.module_changes.module_add import NewModule, plan_mirror
+from farmd.control.operations.module_changes.module_change import refuse_other_edits
 from farmd.control.operations.operator import Operator
 from farmd.control.operations.progress import Progress, Steps, warnings_of
 from farmd.model.plans import ChangePlan, PlanStep

@@ -20,17 +20,17 @@ from farmd.config import stacks
 from farmd.control.operations.apps.deploy import clear_folder, without_last
 from farmd.control.operations.apps.modules import change_modules
 from farmd.control.operations.apps.plan import module_texts
-from farmd.control.operations.archive import remove_unpacked
 from farmd.control.operations.clients import Clients
 from farmd.control.operations.compose import images, plain
 from farmd.control.operations.compose.release import refuse_spread_data, stack_modules
-from farmd.control.operations.deploy import KIND as RELEASE_KIND
-from farmd.control.operations.deploy import release_plan, run_release_order
-from farmd.control.operations.module_change import wait_for_module
+from farmd.control.operations.deploying.archive import remove_unpacked
+from farmd.control.operations.deploying.deploy import KIND as RELEASE_KIND
+from farmd.control.operations.deploying.deploy import release_plan, run_release_order
+from farmd.control.operations.deploying.sync import sync
+from farmd.control.operations.module_changes.module_change import wait_for_module
 from farmd.control.operations.planning import member_status, serving_nodes
 from farmd.control.operations.progress import Progress, Steps, done, run, uninterrupted, wait
 from farmd.control.operations.runner import OperationKind, Run
-from farmd.control.operations.sync import sync
 from farmd.model.containers import ContainerNeeds
 from farmd.model.plans import ChangePlan, Needs, PlanStep, Risk
 from farmd.model.rolling import ReleaseOrder

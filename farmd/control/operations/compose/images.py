@@ -18,7 +18,7 @@ from farmd.base.findings.catalogue.applications import STACK_NOT_PERMITTED
 from farmd.base.phrases import listed
 from farmd.base.terminal import printable
 from farmd.config import stacks
-from farmd.control.operations import archive
+from farmd.control.operations.deploying import archive
 from farmd.control.operations.progress import Progress, Steps, slow_call
 from farmd.model.containers import IMAGES_FILE, is_image_name
 from farmd.modules.compose import data, node_files

@@ -17,11 +17,11 @@ from farmd.base.findings.catalogue import stacks as findings
 from farmd.base.phrases import listed
 from farmd.base.terminal import printable
 from farmd.config import stacks
-from farmd.control.operations import archive
 from farmd.control.operations.clients import Clients
-from farmd.control.operations.module_change import nodes_of
+from farmd.control.operations.deploying import archive
+from farmd.control.operations.deploying.sync import left_out_text
+from farmd.control.operations.module_changes.module_change import nodes_of
 from farmd.control.operations.progress import Progress, Steps, slow_call, warnings_of
-from farmd.control.operations.sync import left_out_text
 from farmd.model.cluster.nodes import SILENT
 from farmd.model.containers import ContainerNeeds
 from farmd.modules.apps.translation import module_values

@@ -18,8 +18,8 @@ from farmd.control.operations.clients import Clients
 from farmd.control.operations.compose import plain
 from farmd.control.operations.compose.deploy import require_holder
 from farmd.control.operations.compose.release import stack_modules
+from farmd.control.operations.module_changes.way_back import GiveBack, WayBack
 from farmd.control.operations.progress import Progress, Steps, slow_call, wait
-from farmd.control.operations.way_back import GiveBack, WayBack
 from farmd.modules.apps.translation import module_values
 from farmd.modules.compose.node_files import load_stack
 from farmd.modules.compose.reading import PlainProject

@@ -13,11 +13,12 @@ from farmd.base.findings.catalogue import stacks as findings
 from farmd.base.phrases import listed
 from farmd.base.terminal import printable
 from farmd.config import stacks
-from farmd.control.operations import archive, follower
+from farmd.control.operations import follower
 from farmd.control.operations.apps.plan import module_texts
 from farmd.control.operations.clients import Clients
 from farmd.control.operations.compose import release
 from farmd.control.operations.compose.deploy import KIND_NAME, StackOrder, released_stack, require_holder
+from farmd.control.operations.deploying import archive
 from farmd.control.operations.progress import Progress, Steps, done, warnings_of
 from farmd.model.plans import ChangePlan
 from farmd.model.rolling import ReleaseOrder

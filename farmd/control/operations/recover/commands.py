@@ -7,9 +7,9 @@ from dataclasses import replace
 
 from farmd.base.errors import Refused
 from farmd.control.operations.clients import Clients
+from farmd.control.operations.nodes.undrain import SERVES_S
 from farmd.control.operations.progress import Steps, slow_call, wait
 from farmd.control.operations.recover.plan import RecoveryAction, RecoveryVerb
-from farmd.control.operations.undrain import SERVES_S
 from farmd.model.answers import ModuleData
 from farmd.model.plans import Consent
 

@@ -22,7 +22,7 @@ from farmd.base.net.codec import to_json
 from farmd.base.phrases import listed
 from farmd.control.operations.clients import Clients
 from farmd.control.operations.clock import in_thread
-from farmd.control.operations.module_condition import start_failure
+from farmd.control.operations.module_changes.module_condition import start_failure
 from farmd.control.operations.progress import Polls, Progress, Steps, is_restarting, retry, slow_call
 from farmd.control.operations.recover.commands import give_command, has_ended
 from farmd.control.operations.recover.consent import change_plan, consent_for, is_part_of

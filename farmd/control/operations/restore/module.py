@@ -24,7 +24,7 @@ from farmd.base.places import DEFAULT_CONFIG
 from farmd.config.farm import reader
 from farmd.config.module.values import ModuleConfig
 from farmd.control.operations.clients import Clients
-from farmd.control.operations.module_condition import condition, start_failure
+from farmd.control.operations.module_changes.module_condition import condition, start_failure
 from farmd.control.operations.planning import is_busy, member_status
 from farmd.control.operations.progress import Progress, Steps, wait
 from farmd.control.operations.recover.commands import has_ended

@@ -11,7 +11,7 @@ from typing import Any
 
 from farmd.base.errors import FarmError
 from farmd.control.operations.clients import Clients
-from farmd.control.operations.module_condition import condition
+from farmd.control.operations.module_changes.module_condition import condition
 from farmd.control.operations.progress import Progress, Steps, is_restarting, retry, wait
 from farmd.control.operations.restore.tasks import ANSWER_S
 from farmd.model.answers import ModuleData

@@ -89,8 +89,8 @@ def apply(
     if session.node if is_folder else prune or restore:
         raise FOLDER_USAGE.error()
     if file is not None and is_folder:
-        from farmd.control.operations.apply_folder import ANSWER_S
-        from farmd.control.operations.folder_review import FolderRequest
+        from farmd.control.operations.apply.apply_folder import ANSWER_S
+        from farmd.control.operations.apply.folder_review import FolderRequest
         from farmd.interfaces.cli.consent import plan_text
         from farmd.interfaces.cli.module.install import terminal_operator
         from farmd.interfaces.cli.output import say
@@ -141,7 +141,7 @@ def export(
     It leaves out keys, accounts, webhooks, the tiebreaker, and the nodes' numbers and addresses. Modules are copied as
     they are, so only you can read the files. Look for passwords in them before you share them.
     """
-    from farmd.control.operations import cluster_folder
+    from farmd.control.operations.apply import cluster_folder
 
     now = cluster_folder.InForce.read(session, config)
     kept = cluster_folder.export(now, folder, replaces=force)

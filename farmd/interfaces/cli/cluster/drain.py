@@ -8,8 +8,8 @@ from typing import Annotated
 
 import typer
 
-from farmd.control.operations.drain import drain_node, leave_farm, leave_for_shutdown
-from farmd.control.operations.undrain import undrain_node
+from farmd.control.operations.nodes.drain import drain_node, leave_farm, leave_for_shutdown
+from farmd.control.operations.nodes.undrain import undrain_node
 from farmd.interfaces.cli.session import Session, verb
 from farmd.model.cluster.nodes import LEAVE_WITHIN_S
 

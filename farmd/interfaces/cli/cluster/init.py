@@ -44,11 +44,11 @@ from farmd.client import start_failure_file, why_not_started
 from farmd.config import spellings
 from farmd.config.farm.values import Delivery
 from farmd.control.joining.plans import founding_plan, joining_plan, starting_plan
-from farmd.control.operations.going_alone import give_up_lost
-from farmd.control.operations.members import warn_of_missing_vote
-from farmd.control.operations.new_node import wait_until_serving
+from farmd.control.operations.nodes.going_alone import give_up_lost
+from farmd.control.operations.nodes.members import warn_of_missing_vote
+from farmd.control.operations.nodes.new_node import wait_until_serving
+from farmd.control.operations.nodes.undrain import SERVES_S
 from farmd.control.operations.progress import wait_until
-from farmd.control.operations.undrain import SERVES_S
 from farmd.interfaces.cli.cluster.configuration import AloneOption
 from farmd.interfaces.cli.cluster.firewall import FirewallYes, offer_for_new_node, offer_here
 from farmd.interfaces.cli.options import AffinityOption, ask_affinity, parse_affinity

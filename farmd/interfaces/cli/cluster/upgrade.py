@@ -48,7 +48,7 @@ def upgrade(
     if not packages:
         raise typer.BadParameter("name farmd's .deb or .rpm", param_hint="FILE...")
     if session.is_dry_run:
-        from farmd.control.operations.upgrade import check_packages
+        from farmd.control.operations.nodes.upgrade import check_packages
 
         check_packages(session, packages)
     session.follow(follower.start(session, "upgrade", UpgradeOrder([str(file.absolute()) for file in packages], force)))

@@ -19,7 +19,7 @@ from farmd.base.findings.catalogue.tools import EDITOR_FAILED, EDITOR_MISSING
 from farmd.base.findings.catalogue.usage import NO_MODULE_FOLDER
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.base.terminal import printable
-from farmd.control.operations.module_change import put_in_force, refuse_other_edits
+from farmd.control.operations.module_changes.module_change import put_in_force, refuse_other_edits
 from farmd.interfaces.cli.errors import print_error
 from farmd.interfaces.cli.module.install import SetOption, SourceArgument, print_module_warning
 from farmd.interfaces.cli.options import ConfigOption, ModuleArgument
@@ -63,7 +63,7 @@ def edit(
     from farmd.config.module.source import copy_folder
     from farmd.config.safekit.package import USERCONFIG, is_package, load_package, parse_settings
     from farmd.config.text_file import decode_anyhow
-    from farmd.control.operations.add_plan import plan_staged
+    from farmd.control.operations.module_changes.add_plan import plan_staged
 
     folder = _installed_folder(config, module)
     refuse_other_edits(session, config, module)

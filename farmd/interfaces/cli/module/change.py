@@ -47,7 +47,7 @@ def change(
 
     --attach and --abort are for the move that farmd makes by itself when a standby is gone.
     """
-    from farmd.control.operations.mirror_change import change_mirror
+    from farmd.control.operations.module_changes.mirror_change import change_mirror
 
     wanted = MirrorOptions(
         tuple(add or ()), tuple(drop or ()), tuple(exclude or ()), tuple(include or ()), image, other

@@ -18,10 +18,10 @@ from farmd.base.phrases import state_word
 from farmd.client import Answer, Client
 from farmd.config.module.values import BootPolicy
 from farmd.control.operations import follower
-from farmd.control.operations.module_change import require_started
-from farmd.control.operations.module_condition import condition, jobs_module_of, start_failure
+from farmd.control.operations.module_changes.module_change import require_started
+from farmd.control.operations.module_changes.module_condition import condition, jobs_module_of, start_failure
+from farmd.control.operations.module_changes.switchover import await_arrival, await_follower, primary_of
 from farmd.control.operations.progress import wait_until
-from farmd.control.operations.switchover import await_arrival, await_follower, primary_of
 from farmd.interfaces.cli.operation import AbortOption, AttachOption, ResumeOption, steered
 from farmd.interfaces.cli.options import (
     CheckTimeoutOption,

@@ -25,9 +25,9 @@ from farmd.config.keepalived.folder import read_import, write_import
 from farmd.config.keepalived.lines import ConfLines
 from farmd.config.keepalived.modules import Imported, NodeFile, import_files
 from farmd.config.module.folder import load_any
-from farmd.control.operations import from_keepalived, rehearsal
+from farmd.control.operations.keepalived import from_keepalived, rehearsal
+from farmd.control.operations.keepalived.vip_survey import Ports
 from farmd.control.operations.progress import Progress, Steps, done
-from farmd.control.operations.vip_survey import Ports
 from farmd.host.net.addresses import with_networks
 from farmd.interfaces.cli.options import ConfigOption
 from farmd.interfaces.cli.output import table

@@ -285,7 +285,7 @@ def add(
     """
     from farmd.config.module.template import load_backup_file
     from farmd.config.safekit.package import parse_settings
-    from farmd.control.operations.module_add import NewModule, add_module
+    from farmd.control.operations.module_changes.module_add import NewModule, add_module
 
     if source is None:
         show_templates(session)
@@ -302,7 +302,7 @@ def add(
     request = replace(request, disposable=tuple(disposable or ()), replicated=tuple(replicated or ()))
     request = replace(request, wanted=replace(wanted, hosts=tuple(host or ()), allow_from=tuple(allow_from or ())))
     if folder is not None and str(source) == _VM:
-        from farmd.control.operations.libvirt_guests import add_guest
+        from farmd.control.operations.module_changes.libvirt_guests import add_guest
         from farmd.modules.libvirt.virsh import Domain
 
         session.follow(add_guest(session, config, Domain(str(folder)), request, terminal_operator(session, yes)))
@@ -318,7 +318,7 @@ def add(
         session.follow(add_stack(session, config, place, picked, request, terminal_operator(session, yes)))
         return
     if host:
-        from farmd.control.operations.site_add import add_site
+        from farmd.control.operations.module_changes.site_add import add_site
 
         session.follow(add_site(session, config, request, terminal_operator(session, yes)))
         return
@@ -342,9 +342,10 @@ def remove(
     `farmctl rollback` brings it back. To bring back a module of mode mirror, run `farmctl module add` on the node
     with the data instead.
     """
-    from farmd.control.operations import follower, module_remove
-    from farmd.control.operations.module_change import is_managed
-    from farmd.control.operations.removal_plan import plan_removal
+    from farmd.control.operations import follower
+    from farmd.control.operations.module_changes import module_remove
+    from farmd.control.operations.module_changes.module_change import is_managed
+    from farmd.control.operations.module_changes.removal_plan import plan_removal
 
     if steered(session, module_remove.KIND_NAME, attach, resume, abort, subject=module):
         return

@@ -16,7 +16,7 @@ from farmd.config import text_file
 from farmd.config.env_file import VARIABLE_NAME, parse_env_file
 from farmd.control.access.application_secrets import MOST_BYTES
 from farmd.control.operations import follower
-from farmd.control.operations.secret_change import SecretOrder
+from farmd.control.operations.deploying.secret_change import SecretOrder
 from farmd.interfaces.cli.operation import AbortOption, AttachOption, ResumeOption, steered
 from farmd.interfaces.cli.options import CheckTimeoutOption, LastNodeOption, WithinOption
 from farmd.interfaces.cli.output import print_note

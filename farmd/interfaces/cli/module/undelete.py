@@ -40,7 +40,7 @@ def undelete(
     """
     from farmd.config.farm import reader
     from farmd.control.operations import follower
-    from farmd.control.operations.undelete import UndeleteOrder, upload_places
+    from farmd.control.operations.deleted_uploads.undelete import UndeleteOrder, upload_places
 
     places = upload_places(reader.load(config).uploads, target)
     if not steered(session, "undelete", attach, resume, abort):
@@ -60,8 +60,8 @@ def confirm(
     """
     from farmd.base.findings.catalogue.upload_folders import CONFIRMED_IN_PART
     from farmd.config.farm import reader
-    from farmd.control.operations import held_deletions
-    from farmd.control.operations.undelete import upload_places, whole_folders
+    from farmd.control.operations.deleted_uploads import held_deletions
+    from farmd.control.operations.deleted_uploads.undelete import upload_places, whole_folders
 
     places = upload_places(reader.load(config).uploads, target)
     if not whole_folders(places):

@@ -12,7 +12,7 @@ from farmd.base.findings.applications import application_facts, timer_summary
 from farmd.base.findings.trials import backup_summary, drill_summary, failure_of
 from farmd.base.phrases import counted, duration, in_bytes, some_of, state_word
 from farmd.base.terminal import printable
-from farmd.control.operations.module_condition import fault_of
+from farmd.control.operations.module_changes.module_condition import fault_of
 from farmd.interfaces.cli.module_text import modules_table, shared_paths_table
 from farmd.interfaces.cli.output import Style, age, table
 from farmd.model.cluster.nodes import SILENT, MemberState, Role

@@ -5,7 +5,8 @@ The new layout is tried first. If it cannot be opened, the mirror starts with th
 Otherwise NEXT becomes mirror.toml by one rename. After a crash before that rename, the next start does it all again.
 The record stays as it is, and no file in the directories is touched.
 
-farmd writes NEXT only when the register keeps this change from costing data: see `farmd.daemon.modules.layout`.
+farmd writes NEXT only when the register keeps this change from costing data: see
+`farmd.daemon.modules.on_mirrors.layout`.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ from farmd.cluster.engine.kernel import listener_guard
 from farmd.cluster.engine.kernel.listener_guard import ListenerGuard
 from farmd.cluster.filter.guard import KernelGuard
 from farmd.cluster.protocol.values.commands import Event, GuardClients
-from farmd.daemon.network.listeners import ListenerMemory
+from farmd.daemon.network.probes.listeners import ListenerMemory
 from farmd.host.net.listeners import Listener
 from farmd.model.cluster.unavailability import Unavailability
 from farmd.model.network.rules import Affinity, Protocol, Rule

@@ -12,7 +12,7 @@ from ipaddress import ip_address
 import pytest
 
 from farmd.cluster.engine.socket_counter import SocketCount, SocketCounter
-from farmd.daemon.network.connections import counter_behind_balancer
+from farmd.daemon.network.clients.connections import counter_behind_balancer
 from farmd.model.cluster.bitmaps import CLOSED, Bitmaps
 from farmd.model.cluster.buckets import BUCKETS
 from farmd.model.network.rules import NO_RULE, Affinity, Protocol, Rule

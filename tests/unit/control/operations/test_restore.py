@@ -12,7 +12,7 @@ from farmd.base.findings.catalogue import restoring
 from farmd.config.farm.keyring import KeyRing
 from farmd.control.operations.progress import run
 from farmd.control.operations.restore import module
-from farmd.daemon.modules.restores import RestoreRoutes
+from farmd.daemon.modules.on_mirrors.restores import RestoreRoutes
 from farmd.host.launch import PlainProcesses
 from tests.raising import raises_kind
 from tests.support.operations import conducted

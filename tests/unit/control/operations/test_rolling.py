@@ -12,8 +12,8 @@ from farmd.base.findings.catalogue import rolling as found
 from farmd.base.findings.catalogue.sync import SYNC_UNDONE
 from farmd.client import Answer
 from farmd.control.operations.clients import Clients
-from farmd.control.operations.deploy import find_target, run_release_order
-from farmd.control.operations.orphan import go_back_alone
+from farmd.control.operations.deploying.deploy import find_target, run_release_order
+from farmd.control.operations.deploying.orphan import go_back_alone
 from farmd.control.operations.progress import Progress, run
 from farmd.control.operations.rolling import RollPace
 from farmd.model.rolling import ModuleRollOrder, ReleaseOrder
@@ -151,8 +151,8 @@ class Site(AbstractContextManager):
 def site(monkeypatch):
     site = Site()
     monkeypatch.setattr(Clients, "client", lambda it: site[it.node or "a"])
-    monkeypatch.setattr("farmd.control.operations.deploy.StagedRelease", lambda *_, **__: site)
-    monkeypatch.setattr("farmd.control.operations.deploy._RELOAD_S", 0)
+    monkeypatch.setattr("farmd.control.operations.deploying.deploy.StagedRelease", lambda *_, **__: site)
+    monkeypatch.setattr("farmd.control.operations.deploying.deploy._RELOAD_S", 0)
     monkeypatch.setattr("farmd.control.operations.rolling._MOVE_S", 0)
     yield site
     assert {one.lease for one in site.all} <= {"", "another"}
@@ -238,7 +238,7 @@ def test_an_edit_is_loaded_last_where_it_was_made_and_is_set_aside_if_it_fails(s
         yield Progress(action, "")
         return []
 
-    monkeypatch.setattr("farmd.control.operations.deploy.sync", sync)
+    monkeypatch.setattr("farmd.control.operations.deploying.deploy.sync", sync)
     site["b"].is_primary = True
     site["b"].fails_with = "new"
     with raises_kind(SYNC_UNDONE, peer="b"):

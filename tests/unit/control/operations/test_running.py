@@ -8,7 +8,7 @@ import pytest
 from farmd.base.errors import DaemonUnreachable, NotFound, Refused
 from farmd.base.findings.catalogue.member_commands import LEAVE_CALLED_OFF
 from farmd.control.operations import clock
-from farmd.control.operations.drain import leave_for_shutdown
+from farmd.control.operations.nodes.drain import leave_for_shutdown
 from farmd.control.operations.progress import Polls, Progress, is_restarting, retry, run, wait
 
 

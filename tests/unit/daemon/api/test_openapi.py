@@ -18,7 +18,7 @@ from starlette.types import ASGIApp
 from farmd.base.envelope import Envelope
 from farmd.config.farm.keyring import KeyRing
 from farmd.control.access.authenticator import Authenticator
-from farmd.daemon.admin.users import Users
+from farmd.daemon.accounts.users import Users
 from farmd.daemon.api import server
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.host.launch import PlainProcesses

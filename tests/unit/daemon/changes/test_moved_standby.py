@@ -7,7 +7,7 @@ import pytest
 
 from farmd.base.findings.catalogue.spares import ONLY_STANDBY_DIFFERS
 from farmd.config.farm import reader
-from farmd.control.operations.cluster_folder import InForce, stage_folder
+from farmd.control.operations.apply.cluster_folder import InForce, stage_folder
 from farmd.control.revisions.files import ClusterFiles, StoredFile
 from farmd.control.revisions.folder import write_modules
 from farmd.daemon.changes.edits import rolled_back_files

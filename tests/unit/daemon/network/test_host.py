@@ -14,10 +14,10 @@ import pytest
 
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import Delivery
-from farmd.daemon.network import address_conflicts, listeners
-from farmd.daemon.network.address_conflicts import AddressConflicts
 from farmd.daemon.network.host import HostController
-from farmd.daemon.network.listeners import UnservedRules
+from farmd.daemon.network.probes import address_conflicts, listeners
+from farmd.daemon.network.probes.address_conflicts import AddressConflicts
+from farmd.daemon.network.probes.listeners import UnservedRules
 from farmd.daemon.runtime import offenders
 from farmd.daemon.runtime.controller import StepResult
 from farmd.daemon.runtime.engine_client import EngineClient

@@ -28,7 +28,7 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig, Profile
 from farmd.config.store_url import CREDENTIALS
 from farmd.control.joining import farm_text
-from farmd.control.operations.drain import leave_for_shutdown
+from farmd.control.operations.nodes.drain import leave_for_shutdown
 from farmd.daemon.changes.host_rules import host_faults
 from farmd.daemon.membership.gateway import GatewayMonitor
 from farmd.daemon.policy.preflight import check_drain

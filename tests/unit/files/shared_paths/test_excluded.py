@@ -16,7 +16,7 @@ import pytest
 from farmd.base import libc
 from farmd.base.errors import FarmError
 from farmd.base.files.handles import scoped
-from farmd.control.operations.sync import _step_lines
+from farmd.control.operations.deploying.sync import _step_lines
 from farmd.files.shared_paths import stage, trees
 from farmd.files.shared_paths.transaction import Transaction
 from tests.unit.files.shared_paths.cluster import SITE

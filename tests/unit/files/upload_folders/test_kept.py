@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.control.operations.undelete import oldest_versions
+from farmd.control.operations.deleted_uploads.undelete import oldest_versions
 from farmd.files.upload_folders import kept
 from farmd.model.upload_folders import KEPT_DAYS
 

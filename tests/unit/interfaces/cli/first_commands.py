@@ -11,7 +11,7 @@ from unittest.mock import MagicMock
 from farmd.config.farm import reader
 from farmd.control.install import wheel
 from farmd.control.joining import founding, frames, network
-from farmd.control.operations import module_add
+from farmd.control.operations.module_changes import module_add
 from farmd.interfaces.cli.cluster import init
 from farmd.interfaces.cli.module import install
 

@@ -26,8 +26,8 @@ from farmd.base.findings.catalogue.operations import (
 )
 from farmd.base.findings.catalogue.usage import COMMAND_IS_FOR_ONE_NODE, GROUP_NOT_ON_NODE
 from farmd.client import Client
-from farmd.control.operations import members
-from farmd.control.operations.drain import DrainProgress
+from farmd.control.operations.nodes import members
+from farmd.control.operations.nodes.drain import DrainProgress
 from farmd.interfaces.cli.main import run
 from farmd.interfaces.cli.session import Session
 from farmd.model.answers import FarmStatus
@@ -38,7 +38,7 @@ from tests.unit.interfaces.console.stage import Cluster
 
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("farmd.control.operations.drain._POLL_S", 0.005)
+    monkeypatch.setattr("farmd.control.operations.nodes.drain._POLL_S", 0.005)
     monkeypatch.setattr("farmd.control.operations.progress._POLL_S", 0.005)
 
 
@@ -227,7 +227,7 @@ def test_leave_waits_while_farmd_starts_again_and_fails_if_it_ends_too_early(
         raise DaemonUnreachable("farmd", "it ended", "-")
 
     monkeypatch.setattr(farm.backend, "status", status)
-    monkeypatch.setattr("farmd.control.operations.drain._LEAVE_MORE_S", 30 if has_left else 0.1)
+    monkeypatch.setattr("farmd.control.operations.nodes.drain._LEAVE_MORE_S", 30 if has_left else 0.1)
     if has_left:
         assert run(["node", "leave", "--within", "0"]) == 0
     else:

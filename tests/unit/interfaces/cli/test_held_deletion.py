@@ -20,9 +20,9 @@ from farmd.base.findings.catalogue.upload_folders import (
 from farmd.client import Client
 from farmd.config.upload_folders import UploadFolder
 from farmd.control.operations.clients import Clients
-from farmd.control.operations.undelete import KIND, UndeleteOrder
-from farmd.daemon.modules.upload_agents import AgentKeeper
-from farmd.daemon.modules.upload_folders import UploadFolders
+from farmd.control.operations.deleted_uploads.undelete import KIND, UndeleteOrder
+from farmd.daemon.modules.file_agents.upload_agents import AgentKeeper
+from farmd.daemon.modules.file_agents.upload_folders import UploadFolders
 from farmd.files.upload_folders import review
 from farmd.files.upload_folders.records import AgentState, CopyStatus, MissingFiles
 from farmd.interfaces.cli.errors import ExitCode

@@ -35,7 +35,7 @@ from farmd.config.farm import reader
 from farmd.control.joining import farm_text, founding, frames, network
 from farmd.control.joining.farm_text import NewMember
 from farmd.control.operations import change, progress
-from farmd.control.operations import members as operation
+from farmd.control.operations.nodes import members as operation
 from farmd.control.revisions.archive import RevisionArchive
 from farmd.control.revisions.files import ClusterFiles
 from farmd.control.revisions.revision import Revision

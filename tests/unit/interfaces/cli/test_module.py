@@ -18,7 +18,7 @@ from farmd.base.findings.catalogue.operations import (
     SWITCHOVER_NOT_LEFT,
 )
 from farmd.client import Answer
-from farmd.control.operations.module_condition import condition
+from farmd.control.operations.module_changes.module_condition import condition
 from farmd.interfaces.cli.errors import ExitCode
 from farmd.interfaces.cli.logs import logs as output
 from farmd.interfaces.cli.module.commands import pause, start, swap

@@ -15,7 +15,7 @@ from farmd.base.errors import FarmError, NotFound, error_of
 from farmd.base.findings.catalogue.module_commands import NO_SUCH_MODULE
 from farmd.base.findings.catalogue.revisions import OTHER_EDITS
 from farmd.config.module import store
-from farmd.control.operations.module_change import put_in_force, refuse_other_edits
+from farmd.control.operations.module_changes.module_change import put_in_force, refuse_other_edits
 from farmd.control.revisions.files import AUTHORITY, ClusterFiles, StoredFile, edited
 from farmd.interfaces.cli.session import Session, run_on_all_nodes
 from tests.raising import raises_kind
@@ -66,7 +66,7 @@ def server(tmp_path, monkeypatch):
         yield from ()
         server.change(*arguments, **wanted)
 
-    monkeypatch.setattr("farmd.control.operations.module_change.commit", commit)
+    monkeypatch.setattr("farmd.control.operations.module_changes.module_change.commit", commit)
     return server
 
 

@@ -18,7 +18,7 @@ from farmd.base.findings.catalogue.health import CLUSTER_UNHEALTHY, SELF_WITHOUT
 from farmd.base.findings.catalogue.tools import NO_NODES_TO_ASK
 from farmd.base.phrases import duration
 from farmd.client import Answer, Client
-from farmd.control.operations.module_condition import condition
+from farmd.control.operations.module_changes.module_condition import condition
 from farmd.interfaces.cli.main import run
 from farmd.interfaces.cli.output import Style, age, table
 from farmd.interfaces.cli.report.status_text import STATE_COLOURS, StatusText

@@ -25,9 +25,9 @@ from farmd.client import Answer
 from farmd.config.farm.keyring import KeyRing
 from farmd.control.access import accounts
 from farmd.control.access.authenticator import Authenticator
-from farmd.daemon.admin.openid import OpenIdRoutes
-from farmd.daemon.admin.sessions import Sessions
-from farmd.daemon.admin.users import Users
+from farmd.daemon.accounts.openid import OpenIdRoutes
+from farmd.daemon.accounts.sessions import Sessions
+from farmd.daemon.accounts.users import Users
 from farmd.daemon.api import server
 from farmd.daemon.changes.requests import ChangeBody
 from farmd.daemon.runtime.change_route import ChangeRoute, Prepared

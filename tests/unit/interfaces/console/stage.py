@@ -48,7 +48,7 @@ from farmd.model.measured.traffic import DEADLINES_MS, RuleTraffic
 from farmd.model.plans import ChangePlan, Needs, PlanStep, Risk
 from farmd.model.runtime.callers import AccessRole
 from farmd.model.storydata import BudgetPart, StoryCell, StoryData, StoryRow
-from farmd.modules.catalogue import entries
+from farmd.modules.templates.catalogue import entries
 from tests.support.problems import made_up
 from tests.unit.fake_farmd import farm_status
 from tests.unit.interfaces.console.browsing import Site

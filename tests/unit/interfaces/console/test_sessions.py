@@ -15,9 +15,9 @@ from farmd.client import read_answer
 from farmd.config.farm.keyring import KeyRing
 from farmd.control.access import accounts, passes, signouts
 from farmd.control.access.authenticator import Authenticator, header
-from farmd.daemon.admin.access_lists import AccessLists
-from farmd.daemon.admin.sessions import FILE, Sessions
-from farmd.daemon.admin.users import Users
+from farmd.daemon.accounts.access_lists import AccessLists
+from farmd.daemon.accounts.sessions import FILE, Sessions
+from farmd.daemon.accounts.users import Users
 from farmd.daemon.api import server
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.interfaces.console.visit import COOKIE

@@ -27,8 +27,8 @@ from farmd.base.findings.catalogue.traffic import ROLL_UNDER_WAY
 from farmd.base.net.http_client import HttpAnswer
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.admin.history import ConnectionHistory, NodeSeries
 from farmd.daemon.changes.routes import ConfigurationRoutes
+from farmd.daemon.reports.history import ConnectionHistory, NodeSeries
 from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.interfaces.console.texts import TEXTS, ended

@@ -35,7 +35,7 @@ from farmd.control.access.authenticator import Authenticator
 from farmd.control.access.passes import LoginSession
 from farmd.control.access.tries import FREE, WAIT_S, LoginTries
 from farmd.control.joining import certificates
-from farmd.daemon.admin.certificate import ServerCertificate
+from farmd.daemon.accounts.certificate import ServerCertificate
 from farmd.daemon.api import server as api
 from farmd.daemon.runtime.events import EventLog, command_context
 from farmd.interfaces.web.__main__ import build

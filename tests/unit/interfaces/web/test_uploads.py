@@ -32,12 +32,12 @@ from farmd.base.privacy import private
 from farmd.client import Client, read_answer
 from farmd.control.access import accounts, authenticator
 from farmd.control.access.authenticator import Authenticator
-from farmd.control.operations import archive
+from farmd.control.operations.deploying import archive
 from farmd.control.operations.progress import run
-from farmd.daemon.admin import uploads
-from farmd.daemon.admin.uploads import Uploads
-from farmd.daemon.admin.users import Users
+from farmd.daemon.accounts.users import Users
 from farmd.daemon.api import server as api
+from farmd.daemon.planned_work import uploads
+from farmd.daemon.planned_work.uploads import Uploads
 from farmd.interfaces.cli.remote_deploy import deploy_remotely, remote_client
 from farmd.interfaces.web import uploads as web_uploads
 from farmd.model.operations import OperationRecord

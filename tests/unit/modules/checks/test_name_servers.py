@@ -12,7 +12,7 @@ import pytest
 from farmd.base.findings.catalogue.name_servers import NOT_AT_VIP
 from farmd.modules.checks.dns import DnsCheck
 from farmd.modules.checks.probe import CheckFailed
-from farmd.modules.name_servers import refuse_unusable
+from farmd.modules.templates.name_servers import refuse_unusable
 from tests.unit.sources import ROOT
 
 pytestmark = pytest.mark.root

@@ -13,7 +13,7 @@ from farmd.config.module.reader import parse_module
 from farmd.config.stacks import ComposeSettings
 from farmd.control.operations.compose import deploy
 from farmd.control.operations.compose.release import refuse_spread_data
-from farmd.daemon.modules import stacks as daemon_stacks
+from farmd.daemon.modules.preparing import stacks as daemon_stacks
 from farmd.model.rolling import ReleaseOrder
 from farmd.modules.compose import node_files, review, translation
 from farmd.modules.compose.stack import StackImage

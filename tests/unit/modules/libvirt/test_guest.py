@@ -13,7 +13,7 @@ import pytest
 from farmd.base.errors import ConfigError
 from farmd.config.module.reader import parse_module
 from farmd.config.module.writer import render_module
-from farmd.daemon.modules.libvirt_guests import LibvirtGuests
+from farmd.daemon.modules.preparing.libvirt_guests import LibvirtGuests
 from farmd.host import systemd
 from farmd.model.cluster.nodes import Role
 from farmd.modules.libvirt import definition, disks, needs, virsh

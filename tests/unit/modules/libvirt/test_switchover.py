@@ -7,7 +7,7 @@ import pytest
 
 from farmd.base.findings.catalogue.libvirt_guests import GUEST_CHANGED_BY_MOVE
 from farmd.base.findings.catalogue.operations import SWITCHOVER_NOT_HEALTHY
-from farmd.control.operations.switchover import await_arrival
+from farmd.control.operations.module_changes.switchover import await_arrival
 from farmd.model.libvirt_needs import GUEST_CHECK
 from tests.raising import raises_kind
 

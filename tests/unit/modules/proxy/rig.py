@@ -20,7 +20,7 @@ from farmd.base.net import tls
 from farmd.config.module.proxy_keys import with_inherited_keys
 from farmd.config.module.proxying import behind_proxies
 from farmd.config.module.reader import parse_module
-from farmd.daemon.network.proxies import NodeProxies
+from farmd.daemon.network.proxying.proxies import NodeProxies
 from farmd.lab.pool import read_head
 from farmd.model.cluster.view import weights_table
 from farmd.model.network.rules import Affinity, Group, Rule

@@ -10,7 +10,7 @@ from farmd.cluster.blocking.changes import ALLOWED, BlockSource
 from farmd.cluster.blocking.orders import BlockOrder
 from farmd.cluster.blocking.replica import BlockReplica
 from farmd.config.farm.values import Delivery
-from farmd.daemon.network.proxy_blocks import ProxyBlocks
+from farmd.daemon.network.proxying.proxy_blocks import ProxyBlocks
 from farmd.model.network.networks import pack_network
 from farmd.model.refusals import MAX_BLOCKED, SourceKind
 from farmd.modules.proxy import runtime

@@ -110,7 +110,7 @@ async def test_a_key_may_lie_anywhere(issue, tmp_path):
 
 @pytest.mark.parametrize("fault", ["check", "reload"])
 async def test_a_renewal_that_could_not_be_loaded_is_tried_again(issue, monkeypatch, fault):
-    monkeypatch.setattr("farmd.daemon.network.proxies._RETRY_PAUSES_S", (0.5,))
+    monkeypatch.setattr("farmd.daemon.network.proxying.proxies._RETRY_PAUSES_S", (0.5,))
     old = issue("example.com", 20, "example.com")
     async with proxy_rig() as rig, rig.farmd(ports=BOTH_PORTS):
         proxy = rig.proxies._proxies["proxy"]

@@ -6,7 +6,7 @@ from dataclasses import replace
 from unittest.mock import AsyncMock
 
 from farmd.base.findings.catalogue.proxied_servers import CLIENT_ADDRESS_UNPROVEN
-from farmd.daemon.network.proxied_servers import ProxiedServers
+from farmd.daemon.network.proxying.proxied_servers import ProxiedServers
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.host import systemd
 from farmd.modules.proxy.web_server import ServerReport, TrustFault

@@ -145,7 +145,7 @@ async def test_twenty_idle_sites_take_one_question_to_haproxy(monkeypatch):
 
 @pytest.mark.parametrize("has_to", [False, True])
 async def test_a_name_is_served_in_plain_http_until_it_has_a_certificate(issue, monkeypatch, has_to):
-    monkeypatch.setattr("farmd.daemon.network.proxies._LOADING_S", 0.5)
+    monkeypatch.setattr("farmd.daemon.network.proxying.proxies._LOADING_S", 0.5)
     settings = f"lines = '{REDIRECT_ALL}'" if has_to else ""
     async with proxy_rig() as rig:
         await rig.listen("blog", BLOG_PORT)

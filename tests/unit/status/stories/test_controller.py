@@ -13,7 +13,7 @@ from starlette.requests import Request
 from farmd.base.errors import FarmError
 from farmd.client import Answer
 from farmd.config.farm.values import Notify
-from farmd.daemon.admin import stories
+from farmd.daemon.reports import stories
 from farmd.status.diagnosis import ClusterDiagnosis
 from farmd.status.stories.moments import utc_ms
 from tests.unit import farms

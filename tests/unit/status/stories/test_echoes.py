@@ -16,7 +16,7 @@ from farmd.base.clock import utc_of_s
 from farmd.base.errors import FarmError
 from farmd.client import Answer
 from farmd.config.farm.values import Notify
-from farmd.daemon.admin import stories
+from farmd.daemon.reports import stories
 from farmd.interfaces.cli.report.why import render_story
 from farmd.model.storydata import VerdictNews
 from farmd.status.diagnosis import ClusterDiagnosis

@@ -14,7 +14,7 @@ from farmd.base.findings.catalogue.network import STATE_DISK_FULL
 from farmd.base.findings.catalogue.other_systems import MAIL_NOT_SENT
 from farmd.base.findings.catalogue.unasked import NODE_UNASKED
 from farmd.config.farm.values import Notify
-from farmd.daemon.admin import stories, verdict
+from farmd.daemon.reports import stories, verdict
 from farmd.model.cluster.nodes import Role
 from farmd.status.diagnosis import diagnose
 from tests.unit.interfaces.console.stage import NODES, Cluster, visit_website

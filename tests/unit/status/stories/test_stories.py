@@ -11,7 +11,7 @@ import pytest
 from farmd.base.findings.catalogue.roles import PEER_HALF_SYNCED, PEER_IS_PRIMARY, REPLICA_HALF_SYNCED, REPLICA_STALE
 from farmd.base.findings.finding import event_of
 from farmd.base.phrases import listed
-from farmd.daemon.admin.stories import without_duplicate_accounts
+from farmd.daemon.reports.stories import without_duplicate_accounts
 from farmd.model.answers import EventData
 from farmd.model.storydata import StoryData
 from farmd.status.stories.book import QUIET_MS, Draft, StoryBook

@@ -1,0 +1,2 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Takes files and secrets to all nodes, one after the other. Start in `deploy`."""

@@ -1,0 +1,2 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Adds, changes, restarts, moves and removes modules."""

@@ -1,6 +1,0 @@
-# SPDX-License-Identifier: Apache-2.0
-"""What administrators ask for: users, upgrades, scheduled commands, stories, drills, support files.
-
-A scheduled command is taken off the list before it runs, so that it never runs twice, and runs with the role of who
-planned it. It is dropped if it is more than a quarter of an hour late.
-"""
