@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
-// A node has a peer ask its services as a client would (farmd/daemon/network/probes/service_probes.py). It must hear that
-// question whoever owns the peer's bucket, and also after it has given all its buckets away. So its farmd notes the
-// probe's addresses and ports among the sessions, for as long as the probe takes. The lease counts as for any client.
+// A node has a peer ask its services as a client would (farmd/daemon/network/probes/service_probes.py). It must hear
+// that question whoever owns the peer's bucket, and also after it has given all its buckets away. So its farmd notes
+// the probe's addresses and ports among the sessions, for as long as the probe takes. The lease counts as for any
+// client.
 #ifndef FARM_PROBE_H
 #define FARM_PROBE_H
 

@@ -18,8 +18,8 @@ from farmd.control.joining import founding
 from farmd.control.revisions import folder as cluster_folder
 from farmd.control.revisions.archive import RevisionArchive
 from farmd.daemon.runtime.events import EventLog
-from farmd.files.shared_paths import unpacked_store
-from farmd.files.shared_paths.store import PathStore, VersionLedger
+from farmd.files.shared_paths.version_store import unpacked_store
+from farmd.files.shared_paths.version_store.store import PathStore, VersionLedger
 from farmd.interfaces.cli.cluster import backup
 from farmd.interfaces.cli.main import run
 from farmd.mirror.activitylog import journal_file

@@ -12,7 +12,7 @@ from farmd.files.copying import attributes
 from farmd.files.copying.beneath import SuppressGone
 from farmd.files.shared_paths import trees
 from farmd.files.shared_paths.changes import ChangeKind, Changes
-from farmd.files.shared_paths.manifest import BLOCK_BYTES, LABEL, Manifest, ManifestEntry, OwnerNames
+from farmd.files.shared_paths.version_store.manifest import BLOCK_BYTES, LABEL, Manifest, ManifestEntry, OwnerNames
 
 
 def compare(

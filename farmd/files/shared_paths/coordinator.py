@@ -30,15 +30,15 @@ from farmd.base.findings.catalogue.sync import (
 from farmd.base.net.rpc_format import Message
 from farmd.files.shared_paths import peer_calls as calls
 from farmd.files.shared_paths.agent_calls import SyncRequest
+from farmd.files.shared_paths.applications.loading import changed_releases
+from farmd.files.shared_paths.applications.stack_images import pin_images
 from farmd.files.shared_paths.changes import Changes, significant
 from farmd.files.shared_paths.check_results import ResultsByNode
 from farmd.files.shared_paths.deployed import deployed_after, deployed_in
-from farmd.files.shared_paths.loading import changed_releases
-from farmd.files.shared_paths.manifest import Manifest
 from farmd.files.shared_paths.node import SharedTree, SyncNode, SyncWork
 from farmd.files.shared_paths.sandbox import in_thread
-from farmd.files.shared_paths.stack_images import pin_images
 from farmd.files.shared_paths.transaction import Transaction
+from farmd.files.shared_paths.version_store.manifest import Manifest
 from farmd.files.shared_paths.versions import Version, next_version, rejected_in
 from farmd.files.shared_paths.wire import SyncChannel
 

@@ -24,16 +24,16 @@ from farmd.base.findings.catalogue.sync import (
 from farmd.config.shared_paths import overlap
 from farmd.files.shared_paths import trees
 from farmd.files.shared_paths.agent_calls import SyncRequest
-from farmd.files.shared_paths.application_data import app_of, app_text, with_confined_mark
+from farmd.files.shared_paths.applications.application_data import app_of, app_text, with_confined_mark
+from farmd.files.shared_paths.applications.stack_images import stack_text
 from farmd.files.shared_paths.changes import Changes, readable
 from farmd.files.shared_paths.coordinator import LOCK_S, CommitCoordinator, NodeStep
 from farmd.files.shared_paths.in_use import below
-from farmd.files.shared_paths.manifest import Manifest
 from farmd.files.shared_paths.node import SharedTree, SyncNode, SyncWork
 from farmd.files.shared_paths.publication import report_changes
-from farmd.files.shared_paths.recording import TreeRecorder
-from farmd.files.shared_paths.stack_images import stack_text
 from farmd.files.shared_paths.turns import SteeredTurns
+from farmd.files.shared_paths.version_store.manifest import Manifest
+from farmd.files.shared_paths.version_store.recording import TreeRecorder
 
 
 class ReleaseJob:

@@ -23,8 +23,8 @@ from farmd.files.shared_paths.changes import (
     whole,
 )
 from farmd.files.shared_paths.comparing import compare
-from farmd.files.shared_paths.manifest import Manifest
-from farmd.files.shared_paths.store import PathRecord
+from farmd.files.shared_paths.version_store.manifest import Manifest
+from farmd.files.shared_paths.version_store.store import PathRecord
 from farmd.files.shared_paths.watch import TreeWatch
 from farmd.modules.apps.account import make_account
 

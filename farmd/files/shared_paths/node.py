@@ -21,9 +21,11 @@ from farmd.base.findings.catalogue.application_data import DATABASE_FILE, UNDECL
 from farmd.base.findings.catalogue.sync import NOT_SHARED, SYNC_BUSY, SYNC_FAILED
 from farmd.client import Client
 from farmd.config.shared_paths import SharedPath
-from farmd.files.shared_paths import copying, trees, unpacked_store, wire
-from farmd.files.shared_paths.application import load_application
-from farmd.files.shared_paths.application_data import NodeLocalData, app_of
+from farmd.files.shared_paths import copying, trees, wire
+from farmd.files.shared_paths.applications.application import load_application
+from farmd.files.shared_paths.applications.application_data import NodeLocalData, app_of
+from farmd.files.shared_paths.applications.loading import NOTHING_PENDING, load
+from farmd.files.shared_paths.applications.stack_loading import load_stack_release
 from farmd.files.shared_paths.changes import (
     ChangeKind,
     Changes,
@@ -35,14 +37,13 @@ from farmd.files.shared_paths.changes import (
 )
 from farmd.files.shared_paths.comparing import compare
 from farmd.files.shared_paths.deployed import deployed_in
-from farmd.files.shared_paths.extracting import TreeExtractor
 from farmd.files.shared_paths.live import LiveDirectory
-from farmd.files.shared_paths.loading import NOTHING_PENDING, load
-from farmd.files.shared_paths.manifest import Manifest
 from farmd.files.shared_paths.settings import SyncSettings
-from farmd.files.shared_paths.stack_loading import load_stack_release
 from farmd.files.shared_paths.stage import VersionStage
-from farmd.files.shared_paths.store import PathStore, VersionLedger
+from farmd.files.shared_paths.version_store import unpacked_store
+from farmd.files.shared_paths.version_store.extracting import TreeExtractor
+from farmd.files.shared_paths.version_store.manifest import Manifest
+from farmd.files.shared_paths.version_store.store import PathStore, VersionLedger
 from farmd.files.shared_paths.versions import NO_VERSION, PeerVersions
 from farmd.model.rolling import CheckOutcome
 from farmd.model.sync import ReleaseData, SharedPathData, UnprotectedData

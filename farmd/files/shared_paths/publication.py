@@ -19,11 +19,11 @@ from farmd.base.findings.catalogue.sync import (
 )
 from farmd.files.shared_paths import trees
 from farmd.files.shared_paths.agent_calls import SyncRequest
+from farmd.files.shared_paths.applications.loading import pending_load
 from farmd.files.shared_paths.changes import ChangeKind, Changes, first_of, significant, some_names
 from farmd.files.shared_paths.check_results import ResultsByNode, fails_only_on, newly_failing
 from farmd.files.shared_paths.coordinator import LOCK_S, CommitCoordinator, NodeStep
 from farmd.files.shared_paths.deployed import changed_folders, deployed_in, spared_changes, without
-from farmd.files.shared_paths.loading import pending_load
 from farmd.files.shared_paths.node import SharedTree, SyncNode, SyncWork
 from farmd.files.shared_paths.transaction import ReportStep
 from farmd.files.shared_paths.turns import SteeredTurns

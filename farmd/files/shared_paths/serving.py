@@ -16,9 +16,9 @@ from farmd.base.net.codec import from_json, to_json
 from farmd.base.net.rpc_format import Message
 from farmd.files.shared_paths import peer_calls as calls
 from farmd.files.shared_paths import wire
+from farmd.files.shared_paths.applications.stack_images import send_image
 from farmd.files.shared_paths.coordinator import LOCK_S
 from farmd.files.shared_paths.node import SharedTree, SyncNode, SyncWork
-from farmd.files.shared_paths.stack_images import send_image
 from farmd.files.shared_paths.transaction import Transaction
 from farmd.files.shared_paths.versions import PeerVersions, Version
 

@@ -34,10 +34,10 @@ from farmd.files.shared_paths.changes import (
     whole,
 )
 from farmd.files.shared_paths.comparing import compare
-from farmd.files.shared_paths.extracting import TreeExtractor
 from farmd.files.shared_paths.live import STAGE, LiveDirectory
-from farmd.files.shared_paths.manifest import Manifest
 from farmd.files.shared_paths.sandbox import confined
+from farmd.files.shared_paths.version_store.extracting import TreeExtractor
+from farmd.files.shared_paths.version_store.manifest import Manifest
 
 _TREE = f"{STAGE}/tree"
 _PREVIEW = f"{STAGE}/preview"

@@ -27,8 +27,10 @@ from farmd.base.findings.catalogue.sync import (
 from farmd.base.privacy import private
 from farmd.config.module.sharing import CERTBOT_FOLDER
 from farmd.files.shared_paths import trees
-from farmd.files.shared_paths.application import report_refused_writes, unlink_uploads
-from farmd.files.shared_paths.application_data import app_of
+from farmd.files.shared_paths.applications.application import report_refused_writes, unlink_uploads
+from farmd.files.shared_paths.applications.application_data import app_of
+from farmd.files.shared_paths.applications.loading import NOTHING_PENDING, PendingLoad, pending_load
+from farmd.files.shared_paths.applications.stack_images import fetch_images, pin_images, stack_in
 from farmd.files.shared_paths.changes import (
     ChangeKind,
     Changes,
@@ -44,14 +46,12 @@ from farmd.files.shared_paths.changes import (
 )
 from farmd.files.shared_paths.comparing import compare
 from farmd.files.shared_paths.deployed import deployed_in, untouched_changes, without
-from farmd.files.shared_paths.fetching import fetch
-from farmd.files.shared_paths.loading import NOTHING_PENDING, PendingLoad, pending_load
-from farmd.files.shared_paths.manifest import Manifest
 from farmd.files.shared_paths.node import SharedTree, SyncNode, SyncWork
 from farmd.files.shared_paths.peer_calls import NewVersion
-from farmd.files.shared_paths.recording import TreeRecorder
 from farmd.files.shared_paths.sandbox import confined, run_command
-from farmd.files.shared_paths.stack_images import fetch_images, pin_images, stack_in
+from farmd.files.shared_paths.version_store.fetching import fetch
+from farmd.files.shared_paths.version_store.manifest import Manifest
+from farmd.files.shared_paths.version_store.recording import TreeRecorder
 from farmd.files.shared_paths.versions import FailedRelease, Version
 from farmd.files.shared_paths.wire import PeerStep
 

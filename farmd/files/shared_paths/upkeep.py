@@ -14,15 +14,15 @@ from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.findings.catalogue.sync import SYNC_BUSY
 from farmd.base.log import log
 from farmd.files.shared_paths.agent_calls import SyncRequest
-from farmd.files.shared_paths.application_refusals import is_confined, logged_refusals, prepared_ns
+from farmd.files.shared_paths.applications.application_refusals import is_confined, logged_refusals, prepared_ns
+from farmd.files.shared_paths.applications.stack_images import prune_old_images, restore_images
 from farmd.files.shared_paths.catch_up import ask_others, catch_up
 from farmd.files.shared_paths.certbot_hooks import migrate_hooks
 from farmd.files.shared_paths.changes import significant
 from farmd.files.shared_paths.deployed import deployed_in, spared_changes, without
 from farmd.files.shared_paths.node import SharedTree, SyncNode, SyncWork
 from farmd.files.shared_paths.publication import Publication
-from farmd.files.shared_paths.stack_images import prune_old_images, restore_images
-from farmd.files.shared_paths.store import PathRecord
+from farmd.files.shared_paths.version_store.store import PathRecord
 from farmd.files.shared_paths.versions import PeerVersions, Version
 from farmd.model.sync import SharedPathData
 

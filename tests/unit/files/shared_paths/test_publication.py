@@ -16,9 +16,10 @@ import pytest
 from farmd.base.files.owners import user_id
 from farmd.base.privacy import private
 from farmd.config.shared_paths import SharedPath
-from farmd.files.shared_paths import manifest, packs, stage, store, trees
+from farmd.files.shared_paths import stage, trees
 from farmd.files.shared_paths.sandbox import confined
 from farmd.files.shared_paths.transaction import Transaction
+from farmd.files.shared_paths.version_store import manifest, packs, store
 from tests.unit.files.shared_paths.cluster import SITE, assert_equal, contents, refusal
 
 pytestmark = pytest.mark.root

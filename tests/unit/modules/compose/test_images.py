@@ -12,7 +12,7 @@ from farmd.base.findings.catalogue.stacks import STACK_IMAGE_UNAVAILABLE
 from farmd.config import stacks
 from farmd.control.operations.compose import images as operation
 from farmd.control.operations.progress import run
-from farmd.files.shared_paths import stack_images
+from farmd.files.shared_paths.applications import stack_images
 from farmd.modules.compose import images
 from farmd.modules.compose.stack import StackImage
 from tests.raising import raises_kind

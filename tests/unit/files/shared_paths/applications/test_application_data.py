@@ -14,7 +14,7 @@ import pytest
 
 from farmd.base.programs import CommandEnd
 from farmd.config.shared_paths import SharedPath
-from farmd.files.shared_paths.application_data import note_prepare
+from farmd.files.shared_paths.applications.application_data import note_prepare
 from farmd.files.shared_paths.gate import SyncGate
 from farmd.files.shared_paths.trees import TICK_NS
 from farmd.modules.apps.places import CONFINED_MARK

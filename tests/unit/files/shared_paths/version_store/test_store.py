@@ -13,8 +13,8 @@ from dataclasses import replace
 import pytest
 
 from farmd.files.copying.checksum import hasher
-from farmd.files.shared_paths.manifest import BLOCK_BYTES, Manifest, ManifestEntry, put_listing
-from farmd.files.shared_paths.packs import Packs
+from farmd.files.shared_paths.version_store.manifest import BLOCK_BYTES, Manifest, ManifestEntry, put_listing
+from farmd.files.shared_paths.version_store.packs import Packs
 from tests.unit.files.shared_paths.cluster import SITE, assert_equal, contents, refusal
 
 pytestmark = pytest.mark.root

@@ -13,8 +13,8 @@ from farmd.base.findings.catalogue.sync import SYNC_FAILED
 from farmd.base.phrases import listed
 from farmd.config import stacks
 from farmd.config.shared_paths import SharedPath
-from farmd.files.shared_paths.manifest import Manifest
 from farmd.files.shared_paths.peer_calls import FetchImage
+from farmd.files.shared_paths.version_store.manifest import Manifest
 from farmd.files.shared_paths.wire import SyncChannel
 from farmd.modules.compose.engine import ContainerEngine, EngineError, split_image_name
 from farmd.modules.compose.images import lacking_images, prune_images, pull_image, whole_image

@@ -20,7 +20,7 @@ from farmd.files.copying.batches import read_plain
 from farmd.files.copying.beneath import GONE
 from farmd.files.shared_paths import trees
 from farmd.files.shared_paths.changes import ChangeKind, Changes, above, parent_of, readable
-from farmd.files.shared_paths.manifest import (
+from farmd.files.shared_paths.version_store.manifest import (
     BLOCK_BYTES,
     LABEL,
     Listing,
@@ -29,7 +29,7 @@ from farmd.files.shared_paths.manifest import (
     OwnerNames,
     put_listing,
 )
-from farmd.files.shared_paths.packs import Digest, Packs
+from farmd.files.shared_paths.version_store.packs import Digest, Packs
 
 _TRIES = 3
 _CAPABILITIES = b"security.capability".hex()

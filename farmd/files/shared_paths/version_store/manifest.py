@@ -19,8 +19,8 @@ from typing import NamedTuple
 
 from farmd.base.files.owners import group_id, user_id
 from farmd.files.shared_paths.changes import ChangeKind, Changes, above, parent_of
-from farmd.files.shared_paths.packs import DIGEST_LETTERS, Digest, Packs
 from farmd.files.shared_paths.trees import joined
+from farmd.files.shared_paths.version_store.packs import DIGEST_LETTERS, Digest, Packs
 
 BLOCK_BYTES = 64 << 10
 LABEL = b"security.selinux".hex()

@@ -20,11 +20,12 @@ from farmd.base.terminal import printable
 from farmd.client import Client
 from farmd.config.app.values import APP_FILE, MIGRATE, PREPARE, WEB
 from farmd.config.shared_paths import RELEASE_TIMEOUT_S, SharedPath
-from farmd.files.shared_paths import services, trees
-from farmd.files.shared_paths.application_data import add_strays, note_prepare
-from farmd.files.shared_paths.application_refusals import is_confined, refusal_error, refused_since_prepare
-from farmd.files.shared_paths.release_commands import run_shown
-from farmd.files.shared_paths.services import LoadedService
+from farmd.files.shared_paths import trees
+from farmd.files.shared_paths.applications import services
+from farmd.files.shared_paths.applications.application_data import add_strays, note_prepare
+from farmd.files.shared_paths.applications.application_refusals import is_confined, refusal_error, refused_since_prepare
+from farmd.files.shared_paths.applications.release_commands import run_shown
+from farmd.files.shared_paths.applications.services import LoadedService
 from farmd.host import systemd
 from farmd.modules.apps import layout, units
 from farmd.modules.apps.launch import UNLINK

@@ -9,9 +9,9 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
 from itertools import accumulate, islice, pairwise
 
-from farmd.files.shared_paths.manifest import BLOCK_BYTES, Manifest, ManifestEntry
-from farmd.files.shared_paths.packs import Digest, Packs
 from farmd.files.shared_paths.peer_calls import FetchBlobs
+from farmd.files.shared_paths.version_store.manifest import BLOCK_BYTES, Manifest, ManifestEntry
+from farmd.files.shared_paths.version_store.packs import Digest, Packs
 from farmd.files.shared_paths.wire import SyncChannel
 
 _BLOBS_PER_CALL = 8192

@@ -17,7 +17,14 @@ from farmd.files.copying import attributes
 from farmd.files.copying.batches import PlainFile, make_plain
 from farmd.files.shared_paths import trees
 from farmd.files.shared_paths.changes import parent_of
-from farmd.files.shared_paths.manifest import BLOCK_BYTES, LABEL, Listing, Manifest, ManifestEntry, OwnerNames
+from farmd.files.shared_paths.version_store.manifest import (
+    BLOCK_BYTES,
+    LABEL,
+    Listing,
+    Manifest,
+    ManifestEntry,
+    OwnerNames,
+)
 
 _ZEROS = bytes(BLOCK_BYTES)
 

@@ -24,7 +24,7 @@ from farmd.config.text_file import MAX_BYTES, decode
 from farmd.files.shared_paths import trees
 from farmd.files.shared_paths.changes import ChangeKind, Changes, readable
 from farmd.files.shared_paths.live import LiveDirectory
-from farmd.files.shared_paths.manifest import Manifest
+from farmd.files.shared_paths.version_store.manifest import Manifest
 from farmd.modules.apps import layout, places
 
 _MARK_TEXT = b"farmd lets this release write only to its uploads and its disposable folders.\n"

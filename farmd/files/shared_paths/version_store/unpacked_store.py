@@ -14,9 +14,9 @@ from pathlib import Path
 
 from farmd.files.shared_paths import trees
 from farmd.files.shared_paths.changes import ChangeKind, Changes, directories_of, read_changes
-from farmd.files.shared_paths.manifest import Manifest
-from farmd.files.shared_paths.recording import TreeRecorder
-from farmd.files.shared_paths.store import PathRecord, PathStore, VersionLedger
+from farmd.files.shared_paths.version_store.manifest import Manifest
+from farmd.files.shared_paths.version_store.recording import TreeRecorder
+from farmd.files.shared_paths.version_store.store import PathRecord, PathStore, VersionLedger
 
 _CHANGES = "changes.json"
 

@@ -13,10 +13,10 @@ from farmd.base.privacy import private
 from farmd.client import Client
 from farmd.config.module.sharing import WEB_ROOT
 from farmd.config.shared_paths import ReleaseCommands, SharedPath, overlap
-from farmd.files.shared_paths import services
-from farmd.files.shared_paths.release_commands import run_as_user
+from farmd.files.shared_paths.applications import services
+from farmd.files.shared_paths.applications.release_commands import run_as_user
+from farmd.files.shared_paths.applications.services import LoadedService
 from farmd.files.shared_paths.sandbox import run_command
-from farmd.files.shared_paths.services import LoadedService
 
 
 @dataclass(frozen=True, slots=True)

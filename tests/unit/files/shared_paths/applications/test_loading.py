@@ -7,8 +7,8 @@ import pytest
 
 from farmd.base.privacy import private
 from farmd.config.shared_paths import ReleaseCommands, SharedPath
-from farmd.files.shared_paths.loading import pending_load
-from farmd.files.shared_paths.release_commands import run_as_user
+from farmd.files.shared_paths.applications.loading import pending_load
+from farmd.files.shared_paths.applications.release_commands import run_as_user
 from farmd.host import systemd
 
 SERVICES = {

@@ -17,10 +17,10 @@ from urllib.parse import quote
 
 from farmd.base.files.durable import replace_file, sync_folder
 from farmd.base.net.codec import SPARSE, from_json, to_json
+from farmd.files.shared_paths.applications.loading import NOTHING_PENDING, PendingLoad
 from farmd.files.shared_paths.changes import CheckedChanges
-from farmd.files.shared_paths.loading import NOTHING_PENDING, PendingLoad
-from farmd.files.shared_paths.manifest import Manifest, blobs_of
-from farmd.files.shared_paths.packs import Packs
+from farmd.files.shared_paths.version_store.manifest import Manifest, blobs_of
+from farmd.files.shared_paths.version_store.packs import Packs
 from farmd.files.shared_paths.versions import NO_VERSION, FailedRelease, Version
 
 
