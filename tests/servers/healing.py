@@ -274,6 +274,7 @@ class Campaign:
             lines += [f"--- {node}, {since_s:.0f} s from {began_s:.0f}"]
             lines += [line for line in stamped if float(line[1:].partition("]")[0]) >= began_s]
         name = f"{time.strftime('%H%M%S')}-{outcome.fault.kind}-{outcome.fault.role}.log"
+        self._logs.mkdir(parents=True, exist_ok=True)
         (self._logs / name).write_text("\n".join(lines))
 
 
