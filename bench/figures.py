@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Writes docs/figures.md and the README's figures from the files in `results/`: `python -m bench.figures`."""
+"""Writes the figures in docs/ and in the README from the files in `results/`: `python -m bench.figures`."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from bench.suite import SUITE
 
 ROOT = Path(__file__).parents[1]
 PAGE = ROOT / "docs/figures.md"
+TEMPLATES = {PAGE: "figures.md.j2", ROOT / "docs/reference/measurements.md": "measurements.md.j2"}
 README = ROOT / "README.md"
 _HEADLINES = re.compile(r"^## Figures\n.*?(?=^## )", re.DOTALL | re.MULTILINE)
 
@@ -36,7 +37,7 @@ def pages(results: Mapping[str, Any]) -> dict[Path, str]:
     environment.filters |= {"n": _number, "percent": _percent, "machine": _machine, "conditions": _conditions}
     before, after = _HEADLINES.split(README.read_text())
     return {
-        PAGE: environment.get_template("figures.md.j2").render(values),
+        **{page: environment.get_template(name).render(values) for page, name in TEMPLATES.items()},
         README: f"{before}{environment.get_template('headlines.md.j2').render(values)}\n{after}",
     }
 

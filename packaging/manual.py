@@ -12,11 +12,9 @@ from pathlib import Path
 import reference
 
 from farmd import __version__
-from farmd.base.manual import MERGED
 from farmd.interfaces.cli.errors import exit_code_table
 
 ROOT = Path(__file__).parents[1]
-_REDIRECT = '<!DOCTYPE html><meta http-equiv="refresh" content="0; url={url}"><a href="{url}">This page has moved.</a>'
 _FILES = """\
 .SH FILES
 .TP
@@ -68,9 +66,6 @@ def main() -> None:
     if arguments.site:
         build = ["build", "--quiet", "-f", ROOT / "packaging" / "mkdocs.yml", "-d", arguments.site.resolve() / "html"]
         subprocess.run([sys.executable, "-m", "mkdocs", *build], check=True)
-        for page, former_pages in MERGED.items():
-            for former in former_pages:
-                (arguments.site / "html" / f"{former}.html").write_text(_REDIRECT.format(url=f"../{page}.html"))
 
 
 def _check() -> None:

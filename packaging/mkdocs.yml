@@ -9,62 +9,51 @@ theme: {name: mkdocs, highlightjs: false}
 markdown_extensions: [tables, pymdownx.superfences, {pymdownx.highlight: {use_pygments: false}}]
 nav:
   - Home: README.md
-  - Start: [faq.md, start/choosing.md, start/requirements.md, start/lab.md, start/install.md, start/website.md, limits.md, figures.md]
-  - Services:
-      - how-to/sync-files.md
-      - how-to/uploads.md
+  - Start:
+      - start/choosing.md
+      - start/lab.md
+      - start/install.md
+      - start/website.md
+      - start/django.md
+  - Sites:
+      - how-to/application.md
       - how-to/deploy.md
       - how-to/proxy.md
-      - how-to/application.md
-      - how-to/django.md
+      - how-to/uploads.md
       - how-to/wordpress.md
-      - how-to/caddy.md
-      - how-to/postgresql.md
-      - how-to/mariadb.md
-      - how-to/redis.md
-      - how-to/change-module.md
-      - how-to/update-application.md
+      - how-to/block-clients.md
+  - Databases:
+      - how-to/database.md
+      - how-to/change-database.md
       - how-to/test-failover.md
-      - how-to/own-service.md
-      - how-to/ocf-agents.md
-      - how-to/single-instance.md
-      - how-to/follow-module.md
-      - how-to/floating-vip.md
-      - how-to/patroni-kubernetes.md
-      - how-to/samba.md
-      - how-to/nfs.md
+      - how-to/backup-restore.md
+  - Other services:
       - how-to/containers.md
       - how-to/virtual-machine.md
-      - how-to/standalone-mirror.md
-      - how-to/from-keepalived.md
-      - how-to/from-lvs.md
-      - how-to/from-safekit.md
-  - Cluster:
+      - how-to/own-service.md
+      - how-to/single-instance.md
+  - Network:
       - how-to/switches.md
-      - how-to/rented-servers.md
-      - how-to/provider-ip.md
-      - how-to/load-balancer.md
-      - how-to/bgp.md
       - how-to/firewall.md
-      - how-to/http3.md
+      - how-to/floating-vip.md
+      - how-to/rented-servers.md
+      - how-to/bgp.md
       - how-to/tiebreaker.md
+  - Move here:
+      - how-to/from-keepalived.md
+      - how-to/from-safekit.md
+  - Operate:
       - how-to/change-config.md
-      - how-to/timing.md
+      - how-to/cluster-folder.md
       - how-to/add-remove-node.md
       - how-to/reboot.md
-      - how-to/upgrade.md
-      - how-to/changes.md
-      - how-to/operations.md
       - how-to/go-back.md
-      - how-to/backup-restore.md
-      - how-to/top.md
-      - how-to/block-clients.md
-      - how-to/console.md
+      - how-to/watch.md
       - how-to/monitoring.md
-      - how-to/cluster-folder.md
-      - how-to/ansible.md
+  - How it works:
+      - explain/overview.md
+      - explain/replication.md
+      - explain/failures.md
+      - explain/security.md
   - Runbooks: runbooks/README.md
-  - Explanation:
-      [explain/overview.md, explain/balancing.md, explain/connections.md, explain/quorum.md, explain/replication.md, explain/failures.md, explain/security.md]
-  - Reference: reference/README.md
-  - Glossary: glossary.md
+  - Reference: [reference/README.md, limits.md, figures.md, glossary.md]

@@ -23,7 +23,7 @@ from pydantic.fields import FieldInfo
 from farmd.base.findings.catalogue import kinds_by_code
 from farmd.base.findings.finding import Severity
 from farmd.base.findings.template import outline
-from farmd.base.manual import title_of, topics
+from farmd.base.manual import text_of, title_of, topics
 from farmd.cluster.filter.reasons import Reason
 from farmd.config.app import schema as app_schema
 from farmd.config.durations import duration_text
@@ -302,9 +302,11 @@ def _findings() -> Iterator[str]:
     yield _table(("Code", "Severity", "Message"), others)
 
 
-def _runbook(topic: str) -> str:
+def _runbook(runbook: str) -> str:
+    topic, mark, anchor = runbook.partition("#")
     page = topics(ROOT / "docs")[topic]
-    return f"[{title_of(page)}](../{page.relative_to(ROOT / 'docs')})"
+    title = text_of(page, anchor).partition("\n")[0].lstrip("# ") if anchor else title_of(page)
+    return f"[{title}](../{page.relative_to(ROOT / 'docs')}{mark}{anchor})"
 
 
 def _metrics() -> Iterator[str]:
@@ -339,7 +341,11 @@ def _alerts() -> Iterator[str]:
         said = dict(re.findall(r"\b(for|severity|summary|runbook_url): (.+?)'?\n", rule))
         said["severity"] = re.split(r"\W", said["severity"])[0]
         is_by_code = "$labels" in said["runbook_url"]
-        runbook = "That of its [code](findings.md)" if is_by_code else _runbook(Path(said["runbook_url"]).stem)
+        runbook = (
+            "That of its [code](findings.md)"
+            if is_by_code
+            else _runbook(Path(said["runbook_url"]).name.replace(".html", ""))
+        )
         rows.append((f"`{rule.split()[0]}`", said["severity"], said.get("for", ""), said["summary"], runbook))
     yield _table(("Alert", "Severity", "After", "Meaning", "Runbook"), rows)
 

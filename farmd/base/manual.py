@@ -3,15 +3,11 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 FOLDERS = ("runbooks", "how-to", "start", "explain", "reference", ".")
 """The folders with pages for users, the most urgent first."""
-MERGED = {
-    "runbooks/recover": ("runbooks/stale-replica", "runbooks/split-brain"),
-    "start/website": ("how-to/https-website",),
-}
-"""Pages, and the former pages that are now sections of them. Their topics and URLs still lead there."""
 
 
 def manual() -> Path:
@@ -27,8 +23,6 @@ def topics(root: Path) -> dict[str, Path]:
         for page in sorted((root / folder).glob("*.md")):
             is_index = page.stem in ("README", "index")
             pages.setdefault(("manual" if folder == "." else folder) if is_index else page.stem, page)
-            for former in MERGED.get(f"{folder}/{page.stem}", ()):
-                pages[Path(former).name] = page
     return pages
 
 
@@ -36,6 +30,18 @@ def title_of(page: Path) -> str:
     """Return the first heading of the Markdown `page`; its file name if it has none."""
     lines = page.read_text(encoding="utf-8").splitlines()
     return next((line.removeprefix("# ") for line in lines if line.startswith("# ")), page.stem)
+
+
+def anchor_of(heading: str) -> str:
+    """Return the name by which a link reaches the section with this `heading`."""
+    return re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-")
+
+
+def text_of(page: Path, anchor: str = "") -> str:
+    """Return the Markdown of `page`, or only of its section of the second level with that `anchor`."""
+    text = page.read_text(encoding="utf-8")
+    sections = re.split(r"(?m)^(?=## )", text)
+    return next((section for section in sections if anchor_of(section[3:].partition("\n")[0]) == anchor), text)
 
 
 def linked_topic(page: Path, link: str, pages: dict[str, Path]) -> str | None:

@@ -23,7 +23,8 @@ pytestmark = pytest.mark.lab
 
 PAGE = ROOT / "docs/start/lab.md"
 NODES = {"node1", "node2", "node3"}
-DEMO, BUILD, LOOK, WATCH, PULL, REMOVE, SERVERS = blocks(PAGE, "sh")  # A new block needs its test.
+DEMO, BUILD, LOOK, WATCH, PULL, REMOVE = blocks(PAGE, "sh")  # A new block needs its test.
+(SERVERS,) = blocks(ROOT / "docs/reference/labs.md", "sh")
 
 
 class Reader:

@@ -21,10 +21,11 @@ from tests.servers.database import lose_power
 from tests.servers.documents import ROOT, blocks, recipe
 from tests.servers.installing import NODES, must
 from tests.servers.terminal import follow, type_in
+from tests.support.authority import authority
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
 
-INSTALL = "start/install.md"
+INSTALL, OTHER_WAYS = "start/install.md", "reference/nodes.md"
 REPOSITORY = "http://10.77.0.11:8099"
 
 
@@ -40,7 +41,7 @@ def bare_servers(make_servers, count, packages=()):
 
 
 def with_repository(words):
-    return recipe(INSTALL, words).replace("https://example.org/farmd", REPOSITORY)
+    return recipe(OTHER_WAYS, words).replace("https://example.org/farmd", REPOSITORY)
 
 
 def removal(way):
@@ -53,7 +54,7 @@ class TestWebsite:
     @pytest.fixture(scope="class")
     @classmethod
     def lab(cls, module_servers):
-        lab = bare_servers(module_servers, 2)
+        lab = bare_servers(module_servers, 2, ["certbot"])
         yield lab
         lab.down()
 
@@ -82,13 +83,28 @@ class TestWebsite:
 
     def test_the_guide_ends_with_the_site_of_node1_on_both(self, lab):
         must(lab, "node1", "echo shop >/var/www/html/index.html")
-        commands = blocks(ROOT / "docs/start/website.md", "sh")[:6]  # tests/servers/test_sync.py goes on to HTTPS.
+        commands = blocks(ROOT / "docs/start/website.md", "sh")[:6]
 
         assert follow(lab, commands, "node1", "node2", "node1", "node1", "node1", "client1") == "shop\n"
 
         with Visitors(lab, VIP) as visitors:
             visitors.wait_served_by(NODES)
             assert visitors.pages() == {"shop"}
+
+    def test_the_guide_goes_on_to_https(self, lab, tmp_path):
+        steps = blocks(ROOT / "docs/start/website.md", "sh")[6:]
+
+        with authority(lab, tmp_path, NODES[:2]) as acme_url:
+            for node in NODES[:2]:
+                must(lab, node, "update-ca-certificates")
+            unattended = f"--console --server {acme_url} -n --agree-tos --register-unsafely-without-email"
+            for step in steps:
+                type_in(lab, "node1", step.replace("--console", unattended))
+        type_in(lab, "node1", "farmctl status --wait")
+
+        for address in (VIP, "192.0.2.11", "192.0.2.12"):
+            ask = f"curl -fsSk --resolve www.example.com:443:{address} https://www.example.com/"
+            assert type_in(lab, "client1", ask) == "<h1>Shop</h1>\n"
 
     def test_a_module_can_run_a_script_there(self, lab):
         must(lab, "node1", "mkdir /var/tmp/probe")
@@ -114,7 +130,7 @@ class TestWebsite:
 
 def test_pipx_compiles_a_clone_into_a_node_that_serves(make_servers, tmp_path):
     """The server reaches no index, so the page's Debian packages are on its disk, and the wheels in a folder."""
-    steps = recipe(INSTALL, "pipx install")
+    steps = recipe(OTHER_WAYS, "pipx install")
     tools = tomllib.loads((ROOT / "pyproject.toml").read_text())["build-system"]["requires"]
     download = [sys.executable, "-m", "pip", "-qq", "download", "--only-binary=:all:", "--python-version=3.13"]
     download += ["--dest", tmp_path / "wheels"]

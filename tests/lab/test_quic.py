@@ -217,7 +217,7 @@ def test_a_udp_server_that_dies_keeps_no_clients(make_farm: MakeFarm) -> None:
         first = ask(farm, 20)
         farm.wait("node2's clients are given away", lambda: farm.buckets("node1")["node2"] == 0)
         then = ask(farm, 60)
-        why = "node2 cannot serve new clients of group default"
+        why = "node2 cannot serve new clients of service default"
         farm.wait("node1 says so", lambda: any(one["text"].startswith(why) for one in farm.status("node1")["problems"]))
         stack.enter_context(running(farm, "node2", UDP_SERVER, "node2", str(VIP)))
         farm.wait_serving(NODES)

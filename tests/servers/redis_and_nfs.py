@@ -26,13 +26,13 @@ timeout 3 nfs-cp next "{EXPORT}/n-$n?version=4" >&2 && printf '%x %x\\n' $n $fou
 
 def open_redis(lab: Lab, name: str = "redis") -> None:
     with lab.server("node1").path(f"/etc/{name}/{name}.conf").open("a") as file:
-        file.write("bind * -::*\n" + recipe("how-to/redis.md", "requirepass"))
+        file.write("bind * -::*\n" + recipe("reference/databases.md", "requirepass"))
     must(lab, "node1", "systemctl", "restart", f"{name}-server")
 
 
 def add_nfs(lab: Lab) -> None:
     """As the manual says."""
-    settings = recipe("how-to/nfs.md", "EXPORT").replace("192.0.2", str(VIP).rpartition(".")[0])
+    settings = recipe("reference/file-servers.md", "EXPORT").replace("192.0.2", str(VIP).rpartition(".")[0])
     lab.server("node1").path("/etc/ganesha/ganesha.conf").write_text(settings)
     must(lab, "node1", "sh", "-ec", "mkdir -m 777 /srv/nfs; echo 0 >/srv/nfs/n-0; systemctl restart nfs-ganesha")
     add_module(lab, "nfs", "nfs", "--directory /srv/nfs --image 400M")

@@ -23,7 +23,7 @@ def cluster(module_servers, package):
 def test_its_sqlite_and_its_undeclared_media_are_refused(cluster):
     assert is_refused(cluster.deploy(MEDIA_ROOT), "application-folder-undeclared", 'uploads = ["media"]')
     assert is_refused(cluster.deploy("python3 manage.py migrate -v0"), "application-database-file", "db.sqlite3")
-    assert is_refused(cluster.deploy(MIGRATE), "application-database-file", "farmctl help postgresql")
+    assert is_refused(cluster.deploy(MIGRATE), "application-database-file", "farmctl help database")
 
 
 def test_a_release_that_brings_uploads_and_cannot_start_names_its_file_and_leaves_the_old_files_served(cluster):

@@ -12,7 +12,7 @@ from farmd.model.cluster.nodes import Power
 from tests.servers.applications import sh
 from tests.servers.documents import recipe
 from tests.support.apps.cluster import CHAT_NAME, PACKAGES, PASSWORD, application_cluster, wait_all_serve
-from tests.support.apps.projects import DOMAIN, GUIDE, SHOP
+from tests.support.apps.projects import APPLICATIONS, DOMAIN, SHOP
 from tests.support.reference_site import failed
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(1800)]
@@ -72,7 +72,7 @@ def test_the_application_is_one_thing_with_one_log_and_a_shell(cluster):
     assert "shop-jobs" not in sh(cluster.lab, "node3", "farmctl status")
     log = sh(cluster.lab, "node3", "farmctl logs shop")
     assert "sent mail" in log
-    shell = recipe(GUIDE, "manage.py shell").splitlines()[-1]
+    shell = recipe(APPLICATIONS, "manage.py shell").splitlines()[-1]
     ask = "from orders.models import Job; print(Job.objects.exists())"
     assert sh(cluster.lab, "node2", f"echo '{ask}' | {shell}").strip() == "True"
 
@@ -96,7 +96,7 @@ def test_a_changed_secret_reaches_all_nodes_and_no_log(cluster):
 
 def test_a_rollback_restores_the_code_and_the_commands(cluster):
     with nobody_fails(cluster) as crowd:
-        cluster.type_in(recipe(GUIDE, "farmctl rollback"), "node2")
+        cluster.type_in(recipe(APPLICATIONS, "farmctl rollback"), "node2")
         wait_all_serve(cluster, crowd, "v1", "welcome")
         cluster.wait_worker_runs("v1")
     for node in cluster.nodes:

@@ -93,7 +93,7 @@ def test_a_failing_command_is_named_and_the_guides_command_backs_up_under_client
 
 def test_a_dropped_table_comes_back_beside_the_running_database(lab):
     in_shop(lab, "DROP TABLE orders")
-    sh(lab, "node1", f"{EXPORT}\n{recipe(GUIDE, 'pg_dump')}")
+    sh(lab, "node1", f"{EXPORT}\n{recipe('reference/backups.md', 'pg_dump')}")
     assert in_shop(lab, "SELECT count(*) FROM orders") == "5000"
 
 

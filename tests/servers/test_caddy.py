@@ -88,7 +88,7 @@ def test_with_automatic_https_a_node_without_the_certificate_is_an_error(lab):
 
     said = must(lab, "node1", f"farmctl module add farm --name caddy --service caddy --vip {VIP} --yes 2>&1")
 
-    assert "farmctl help caddy" in " ".join(said.split())
+    assert "farmctl help web-servers" in " ".join(said.split())
     for node in NODES:
         Farm(lab).wait(
             f"{node} reports it",
@@ -99,7 +99,7 @@ def test_with_automatic_https_a_node_without_the_certificate_is_an_error(lab):
 
 
 def test_the_guide_gives_every_node_the_certificate(lab):
-    log, *steps = blocks(ROOT / "docs/how-to/caddy.md", "sh")
+    log, *steps = blocks(ROOT / "docs/reference/web-servers.md", "sh")
     unattended = f"certbot --server {lab.acme} -n --agree-tos --register-unsafely-without-email -d"
     for node in NODES:
         type_in(lab, node, log)

@@ -122,7 +122,7 @@ def test_a_restart_policy_is_refused_by_template_from_files_and_by_the_api(lab):
 def test_a_volume_that_was_moved_as_the_guide_says_follows_a_switchover(lab):
     start_stack(lab, "data:/data")
     sh(lab, "node1", "docker exec shop-web-1 sh -c 'echo order >/data/order'")
-    moving = recipe("how-to/containers.md", "volume inspect").replace("store", "shop").replace("podman", "docker")
+    moving = recipe("reference/stacks.md", "volume inspect").replace("store", "shop").replace("podman", "docker")
     sh(lab, "node1", moving)
     start_stack(lab, "./data:/data", "bound:/bound")
     add_module(lab, "mirror", "shop", OPTIONS)

@@ -175,13 +175,13 @@ def start_pgbouncer(lab: Lab, folder: Path) -> None:
 
 
 def add_scripts(lab: Lab) -> None:
-    """Give the module the two scripts of docs/how-to/postgresql.md, in the way that it describes."""
+    """Give the module the two scripts of docs/reference/databases.md, in the way that it describes."""
     for node in PAIR:
         must(lab, node, "sh", "-c", f"echo {POOL} pool.example.com >> /etc/hosts")
     must(lab, "node1", "sh", "-c", "cp -rL /etc/farmd/modules/db /srv/db && mkdir -p /srv/db/bin")
     for name in ("stop_prim", "start_prim"):
         script = lab.server("node1").path(f"/srv/db/bin/{name}")
-        script.write_text(recipe("how-to/postgresql.md", f"# bin/{name},"))
+        script.write_text(recipe("reference/databases.md", f"# bin/{name},"))
         script.chmod(0o755)
     must(lab, "node1", "farmctl", "module", "add", "/srv/db")
     there = lab.server("node2").path("/etc/farmd/modules/db/bin/start_prim")
@@ -190,8 +190,8 @@ def add_scripts(lab: Lab) -> None:
 
 
 def start_haproxy(lab: Lab, folder: Path) -> None:
-    """With the backend of docs/how-to/load-balancer.md, for the database; it ends with the lab."""
-    backend = recipe("how-to/load-balancer.md", "option httpchk").replace("/health/rule/http", HEALTH)
+    """With the backend of docs/reference/load-balancers.md, for the database; it ends with the lab."""
+    backend = recipe("reference/load-balancers.md", "option httpchk").replace("/health/rule/http", HEALTH)
     backend = re.sub(r"192\.0\.2\.(\d+):80", r"10.77.0.\1:5432", backend)
     (folder / "haproxy.cfg").write_text(HAPROXY + backend)
     command = ["haproxy", "-db", "-f", str(folder / "haproxy.cfg")]

@@ -104,7 +104,7 @@ class TestWebsite:
 def test_the_postgresql_guide_ends_with_a_database_that_fails_over(make_servers: MakeServers, package: Path) -> None:
     lab = servers(make_servers, package, "postgresql", installed=NODES)
     sh(lab, "node1", in_lab("echo 'host all all 192.0.2.0/24 trust' >>/etc/postgresql/15/main/pg_hba.conf"))
-    commands = [block for block in blocks(ROOT / "docs/how-to/postgresql.md", "sh") if not block.startswith("#!")]
+    commands = blocks(ROOT / "docs/how-to/database.md", "sh")
     assert [block.count("\n") for block in commands[:-1]] == [1] * 5, "five commands, and then the check"
     follow(lab, commands, "node1", "node2", "node1", "node3", "node1", "node1")
     sql(lab, "CREATE TABLE t AS SELECT 42")
@@ -113,7 +113,7 @@ def test_the_postgresql_guide_ends_with_a_database_that_fails_over(make_servers:
         ask = ["psql", "-d", f"host={VIP} user=postgres connect_timeout=2", "-Atc", "TABLE t"]
         return lab.exec("client1", ask).stdout == "42\n"
 
-    type_in(lab, "node1", "farmctl status --wait\n" + recipe("how-to/update-application.md", "farmctl switchover"))
+    type_in(lab, "node1", "farmctl status --wait\n" + recipe("how-to/change-database.md", "farmctl switchover"))
     type_in(lab, "node2", "farmctl status --wait")
     lab.power("node2", Power.CUT)
     Farm(lab).wait("node1 has taken over", has_the_row, seconds=90)

@@ -22,7 +22,6 @@ from farmd.model.cluster.nodes import Power
 from tests.servers.documents import recipe
 from tests.support.proxied_site import (
     ADD_PROXY,
-    GUIDE,
     LINEAGE,
     PACKAGES,
     PLAIN_PORT,
@@ -236,7 +235,7 @@ def test_without_farmd_the_proxies_serve_on_and_repeat(site):
 
 def test_the_guides_settings_load_under_clients_and_wrong_ones_change_nothing(site):
     before = site.run("node1", f"cat {PROXY_TOML}")
-    settings = recipe(GUIDE, "trusted_proxies").replace("shop:8000", f"nginx:{PLAIN_PORT}")
+    settings = recipe("reference/haproxy.md", "trusted_proxies").replace("shop:8000", f"nginx:{PLAIN_PORT}")
     # A regular expression needs rights that farmd's own unit lacks.
     settings = settings.replace("backend rates", "http-request deny if { path_reg ^/hidden/.*[.]git }\nbackend rates")
     edited = edit.edit(settings + before[before.index("[[vip]]") :], edit.Set(("proxy", "cookie"), "node"))

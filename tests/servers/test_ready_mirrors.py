@@ -120,7 +120,7 @@ def first_data(lab: Lab, folder: Path) -> None:
 
 def container_unit() -> str:
     """The unit that the manual recommends, for a container that counts in its volume."""
-    unit = recipe("how-to/containers.md", "system/shop.service").replace("shop", "counter")
+    unit = recipe("reference/stacks.md", "system/shop.service").replace("shop", "counter")
     script = f"httpd -p {PAGE_PORT} -h /data; {COUNTING}".replace("$", "$$")
     return unit.replace("IMAGE", f"counter /bin/busybox sh -c '{script}'")
 
@@ -164,7 +164,7 @@ def test_a_compose_file_starts_again_when_one_of_its_containers_ends(lab: Lab, t
 def test_podman_is_asked_for_the_mounts_of_a_units_containers(lab: Lab) -> None:
     for node in PAIR:
         assert [one for one in lab.api(node).status().data["problems"] if one["code"].startswith("container")] == []
-    unit = recipe("how-to/containers.md", "system/shop.service").replace("/srv/shop/data:", "orders:")
+    unit = recipe("reference/stacks.md", "system/shop.service").replace("/srv/shop/data:", "orders:")
     server = lab.server("node1")
     server.path("/etc/systemd/system/shop.service").write_text(
         unit.replace("IMAGE", "counter /bin/busybox httpd -fp 8083")

@@ -140,7 +140,7 @@ def test_a_burst_of_syns_in_the_visitors_names_fails_none_and_moves_no_share(sit
 def test_a_ban_of_fail2ban_holds_on_all_nodes_and_outlasts_its_restart(site):
     bot = CROWD_ADDRESSES[0]
     site.write("node1", {"/etc/fail2ban/jail.d/shop.local": JAIL, "/var/log/bots.log": ""})
-    site.run("node1", recipe(GUIDE, "action.d"))
+    site.run("node1", recipe("reference/blocks.md", "action.d"))
     line = f'{bot} - - [$(date "+%d/%b/%Y:%T %z")] \\"GET /wp-login.php HTTP/1.1\\" 404 0 \\"-\\" \\"bot\\"'
     site.run("node1", f'for n in 1 2; do echo "{line}"; done >>/var/log/bots.log')
 

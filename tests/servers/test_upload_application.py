@@ -5,10 +5,9 @@ import pytest
 
 from farmd.lab.plan import SITE_NAME, VIP
 from tests.servers.applications import sh
-from tests.servers.documents import recipe
 from tests.servers.uploading import NODES, wait_equal
 from tests.support.apps.cluster import PACKAGES, application_cluster
-from tests.support.apps.projects import GUIDE, SHOP
+from tests.support.apps.projects import SHOP, WITH_UPLOADS
 from tests.support.reference_site import failed
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(1800)]
@@ -58,7 +57,7 @@ def test_one_line_merges_what_the_nodes_have_and_fails_no_request(cluster):
     for node in NODES:
         store = f"mkdir -p media/pictures; echo {node} >media/pictures/{node}; echo same >media/pictures/same"
         sh(cluster.lab, node, f"cd /srv/farm/shop/release; runuser -u app-shop -- sh -c '{store}'")
-    lines = 'static = { "/static/" = "staticfiles", "/media/" = "media" }\\n' + recipe(GUIDE, "uploads = ").strip()
+    lines = 'static = { "/static/" = "staticfiles"' + WITH_UPLOADS.replace("\n", "\\n")
     with cluster.crowd() as crowd:
         done = cluster.deploy(
             f"{_VIEW}sed -i 's|^static = .*|{lines}|' farm-app.toml; mkdir media; echo mine >media/mine"

@@ -15,7 +15,7 @@ import typer.main
 
 from bench import figures
 from farmd.base.findings.catalogue import kinds_by_code
-from farmd.base.manual import title_of, topics
+from farmd.base.manual import text_of, title_of, topics
 from farmd.config.app.reader import parse_app
 from farmd.config.farm.schema import FarmFile, known_keys, tables_of
 from farmd.config.module.reader import load_module
@@ -45,7 +45,6 @@ def test_the_reference_is_current_and_the_man_pages_and_the_site_build(tmp_path:
     assert {".B services", ".SS [[check]]", ".SH EXAMPLE"} <= set(module_page.splitlines())
     assert "](" not in module_page
     assert "runbooks/no-quorum.html" in (tmp_path / "html/search/search_index.json").read_text()
-    assert "../runbooks/recover.html" in (tmp_path / "html/runbooks/split-brain.html").read_text()
 
 
 def test_the_figures_are_those_of_the_results() -> None:
@@ -107,17 +106,35 @@ def test_each_key_in_the_manuals_examples_exists() -> None:
     assert shown - known == set()
 
 
-def test_each_runbook_that_the_code_names_exists() -> None:
+def test_each_runbook_that_the_code_names_exists_with_its_section() -> None:
+    pages = topics(ROOT / "docs")
     named = {kind.runbook for kinds in kinds_by_code().values() for kind in kinds} - {""}
-    assert named - topics(ROOT / "docs").keys() == set()
+    sections = [runbook.split("#") for runbook in named if "#" in runbook]
+
+    assert {runbook.partition("#")[0] for runbook in named} - pages.keys() == set()
+    assert [anchor for topic, anchor in sections if not text_of(pages[topic], anchor).startswith("## ")] == []
 
 
-@pytest.mark.parametrize(
-    ("topic", "heading"),
-    [("stale-replica", "## A stale replica"), ("split-brain", "## Split brain"), ("https-website", "## HTTPS")],
-)
-def test_the_topic_of_a_merged_page_leads_to_its_subject(topic, heading):
-    assert heading in topics(ROOT / "docs")[topic].read_text().splitlines()
+def test_each_topic_that_a_message_names_exists() -> None:
+    sources = [path for path in (ROOT / "farmd").rglob("*") if path.suffix in (".py", ".toml", ".html", ".sh")]
+    named = {
+        topic
+        for path in sources
+        for topic in re.findall(r'(?:farmctl help |runbook=")([a-z][a-z-]+)', path.read_text())
+    }
+
+    assert named - {*topics(ROOT / "docs"), *kinds_by_code(), "topics", "exit-codes"} == set()
+
+
+def test_no_two_pages_have_one_topic() -> None:
+    assert set(topics(ROOT / "docs").values()) == set(MANUAL)
+
+
+def test_only_the_changelog_names_a_release() -> None:
+    """The figures name the release that they measured."""
+    pages = [page for page in (ROOT / "README.md", *(ROOT / "docs").rglob("*.md")) if page not in figures.TEMPLATES]
+
+    assert [page.name for page in pages if re.search(r"(?<![\d.])0\.[1-9]\.0(?![\d.]\d)", page.read_text())] == []
 
 
 def test_each_page_is_in_an_index() -> None:

@@ -76,7 +76,7 @@ class FindingKind:
     text: str
     remedy: str
     runbook: str = ""
-    """The page of the manual that helps, without folder and suffix."""
+    """The page of the manual that helps, without folder and suffix. `PAGE#HEADING` names one of its sections."""
     action: str = ""
     """The command that helps, for the console's button: `ProblemData.order`."""
     nodes_in: str = "node"
@@ -94,6 +94,11 @@ class FindingKind:
     about: str = ""
     """The subject of its error, which stands before the text."""
     raises: type[FarmError] = Refused
+
+    @property
+    def topic(self) -> str:
+        """The page of the `runbook`, as `farmctl help` takes it."""
+        return self.runbook.partition("#")[0]
 
     def __call__(self, **values: object) -> Finding:
         """Return a finding of this kind with these `values`."""
@@ -201,7 +206,7 @@ class Finding:
         if self.node:
             problem["node"] = self.node
         if kind.runbook:
-            problem["runbook"] = kind.runbook
+            problem["runbook"] = kind.topic
         if kind.severity is Severity.DATA_RISK:
             problem["is_data_risk"] = True
         if kind.explains_all:

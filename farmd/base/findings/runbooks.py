@@ -10,4 +10,4 @@ def runbook_of(code: str) -> str:
         return ""
     from farmd.base.findings.catalogue import kinds_by_code
 
-    return next((kind.runbook for kind in kinds_by_code().get(code, ()) if kind.runbook), "")
+    return next((kind.topic for kind in kinds_by_code().get(code, ()) if kind.runbook), "")

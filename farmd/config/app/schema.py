@@ -45,7 +45,7 @@ class WorkerTable(Table):
     stop_timeout: Annotated[float, timeout_from(1)] = STOP_TIMEOUT_S
     """How long the worker may take to finish its job before it is killed, from 1 s to an hour."""
     health: AppCommand = ""
-    """A command that ends with status 0 [while the worker works](../how-to/application.md#a-worker-that-hangs). It runs
+    """A command that ends with status 0 [while the worker works](applications.md#a-worker-that-hangs). It runs
     beside the worker, with its user, environment, confinement and `/tmp`."""
     health_timeout: Annotated[float, timeout_from(3)] = HEALTH_TIMEOUT_S
     """The worker is restarted when `health` has not passed for this long, or after a start for twice as long. The

@@ -266,11 +266,12 @@ class FarmTable(Table):
     """The file with the cluster's key; mode 0600."""
     profile: Annotated[Profile, choice(Profile, tuple(Profile))] = Profile.EXCLUSIVE
     """What a node does without quorum. `"exclusive"`: it serves nobody. `"available"`, for two nodes without a
-    tiebreaker: it serves on while it reaches the `gateway`."""
+    tiebreaker: it serves on while it reaches the `gateway`. Default: `farmctl join` writes `"available"` for two such
+    nodes; otherwise `"exclusive"`."""
     timing: Annotated[str, choice(str, tuple(TIMINGS))] = "default"
     """`"default"`; `"fast"` for quicker failover on a quiet network; `"fastest"` for nodes that never pause; `"slow"`,
     with a failover in about five seconds, for guests that pause now and then. See [Choose a
-    timing](../how-to/timing.md)."""
+    timing](timing.md)."""
     heartbeat_ms: int | None = None
     """Milliseconds between heartbeats, 5 to 1000, instead of a `timing`. Default: by `timing`, or a fifth of
     `lease_ms`."""
@@ -287,7 +288,8 @@ class FarmTable(Table):
     """The MAC address of the VIPs with `flood` and `multicast`. For `multicast` its first byte must be odd. Default:
     derived from `name`."""
     gateway: Annotated[Address | None, PlainValidator(_parse_unicast_address)] = None
-    """The address of a router. A node probes it to tell its own broken link from a dead peer."""
+    """The address of a router. A node probes it to tell its own broken link from a dead peer. Default: `farmctl
+    init` writes the default router."""
     third_vote: Annotated[str, PlainValidator(_validate_store)] = ""
     """The tiebreaker of two nodes: `https://HOST/BUCKET`, `etcd://HOST:2379` or `file:/DIRECTORY`. Set it with `farmctl
     cluster tiebreaker`."""
@@ -298,16 +300,17 @@ class FarmTable(Table):
     Default: all, up to 7."""
     balance: Annotated[Balance, choice(Balance, tuple(Balance))] = Balance.FIXED
     """For the rules of this file; each module has its own setting. `"load"`: a node that is clearly slower than its
-    peers, or fails its clients, gets less than its weight. `"fixed"`: only weights count. `farmctl init` writes
-    `"load"`. It has no effect with delivery `"external"`."""
+    peers, or fails its clients, gets less than its weight. `"fixed"`: only weights count. It has no effect
+    with delivery `"external"`. Default: `farmctl init` writes `"load"`; without the key, `"fixed"`."""
     drop_without_rule: bool = True
     """Drop packets for a VIP that no rule covers."""
     drain_deadline_s: Annotated[float, Field(gt=0, allow_inf_nan=False)] = 3600.0
     """How many seconds a connection may stay on a drained node. Other moves have no deadline. A shorter value also
     applies to drains under way."""
     heal_after: Annotated[float | None, PlainValidator(_parse_duration_or_off)] = HEAL_AFTER_S
-    """How long a node must have been gone until its mirrors get [another standby](../how-to/spare.md), or `"off"`. A
-    drained node does not count as gone. Default: `"30m"`."""
+    """How long a node must have been gone until its mirrors get [another
+    standby](../how-to/change-database.md#keep-a-spare), or `"off"`. A drained node does not count as gone.
+    Default: `"30m"`."""
     compare_every: Annotated[float | None, PlainValidator(_parse_duration_or_off)] = COMPARE_EVERY_S
     """How often the replicas of each mirror are [compared](../how-to/test-failover.md#compare-the-replicas), or
     `"off"`. Default: `"7d"`."""
@@ -355,7 +358,7 @@ class MemberTable(Table):
     weight: Weight = 100
     """Its share of new clients, relative to the others. With 0 it gets none."""
     lost: bool = False
-    """farmd writes this for a node that the cluster [does without](../explain/quorum.md#a-node-that-is-gone), and
+    """farmd writes this for a node that the cluster [does without](votes.md#a-node-that-is-gone), and
     removes it when the node is back. Such a node does not vote."""
 
 
@@ -429,7 +432,7 @@ class RuleTable(Table):
     keys of a module's."""
     disposable: bool = False
     """The port is a database's, but each node has only a cache there. Else [such a
-    rule](../explain/replication.md#a-database-on-all-nodes) is refused."""
+    rule](databases.md#a-database-on-all-nodes) is refused."""
     replicated: bool = False
     """The port is a database's, and all nodes serve the same data there: it is a multi-primary database, read replicas,
     or a proxy."""

@@ -112,7 +112,9 @@ def import_files(
     for farm in farms:
         modules.append(_farm_module(_free_name(f"lvs-{farm[0].rule.name}", modules), farm, nodes))
         origins.append(farm[0].statement)
-        advice.append(f"{modules[-1].name}: {listed(list(farm[0].pool.weights))} serve it; see `farmctl help from-lvs`")
+        advice.append(
+            f"{modules[-1].name}: {listed(list(farm[0].pool.weights))} serve it; see `farmctl help from-keepalived`"
+        )
     if farms and not by_address:
         advice.append(
             "The real servers' names are made up. Form a cluster of them, and import again on one of its nodes"

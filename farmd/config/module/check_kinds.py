@@ -180,8 +180,8 @@ CHECK_SYNTAX = {
     CheckKind.MODULE: CheckSyntax(
         "module",
         "Another module that must be ready on this node; a standby that is in sync counts as ready. A module of "
-        "mode `mirror` or `light` also [follows the primary](../how-to/follow-module.md) of a mirror that it "
-        "names.",
+        "mode `mirror` or `light` also [follows the primary]"
+        "(../how-to/own-service.md#keep-an-application-beside-its-database) of a mirror that it names.",
         is_precondition=True,
     ),
     CheckKind.DNS: CheckSyntax(

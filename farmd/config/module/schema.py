@@ -462,11 +462,11 @@ class ModuleFile(Table):
     """The time over which a recovered node gets its share back, a quarter at a time."""
     balance: Annotated[Balance, choice(Balance, tuple(Balance)), Key(modes=_FARM)] = Balance.FIXED
     """Mode `farm`. `"load"`: a node that is clearly slower than its peers, or fails its clients, gets less than its
-    weight. `"fixed"`: only weights count. Templates and `farmctl module new` write `"load"`. It has no effect with
-    delivery `"external"`."""
+    weight. `"fixed"`: only weights count. It has no effect with delivery `"external"`. Default: templates and `farmctl
+    module new` write `"load"`; without the key, `"fixed"`."""
     access_log: Annotated[AccessLogs, Key("access_logs", modes=_FARM)] = ()
     """With `balance = "load"`: the absolute path of an access log, or a list of up to 16, in which farmd looks for HTTP
-    errors. Formats: common, combined, vhost_combined and JSON lines. See [access logs](modules.md#access-logs)."""
+    errors. Formats: common, combined, vhost_combined and JSON lines. See [access logs](web-servers.md#access-logs)."""
     move_connections: Annotated[MoveConnections, choice(MoveConnections, tuple(MoveConnections)), Key(modes=_FARM)] = (
         MoveConnections.HTTP
     )
@@ -478,7 +478,7 @@ class ModuleFile(Table):
     disposable: Annotated[list[DataName], Field(max_length=MAX_CHECKS)] = Field(default=[])
     """Data that may be lost, or differ between nodes, such as a cache: a database by its port, and a stack's volumes
     and folders by their names. `[6379, "cache", "web:/app/build"]`. Only [such
-    data](../how-to/containers.md#where-the-data-are) may be on each node apart, and only such a database may lose
+    data](stacks.md#where-the-data-are) may be on each node apart, and only such a database may lose
     commits in a failover."""
     replicated: Annotated[list[DataName], Field(max_length=MAX_CHECKS), Key(modes=_FARM)] = Field(default=[])
     """Mode `farm`: like `disposable`, for data that are the same on all nodes without farmd: a multi-primary database,
@@ -486,7 +486,7 @@ class ModuleFile(Table):
     max_loop: Annotated[int, Field(ge=0, le=1000)] = 3
     """How often a failing application is restarted within `loop_interval`. If several restarts in a row were needed to
     make it healthy, they count as one from then on. Beyond this number, the module [moves or
-    pauses](../runbooks/module-restarts.md#what-farmd-does), and is tried again. If you set this key or `loop_interval`,
+    pauses](modules.md#restarts), and is tried again. If you set this key or `loop_interval`,
     it stays stopped instead, unless no other node can serve it. In mode `farm`, an application that merely answers
     badly is left running, and has clients only while no node is healthy."""
     loop_interval: Duration = 86400.0
@@ -538,7 +538,8 @@ class ModuleFile(Table):
     ack: Annotated[str, choice(str, MODULE_ACKS), Key(modes=_MIRROR)] = MODULE_ACKS[0]
     """Mode `mirror`: [what waits for the standby](../explain/replication.md#what-waits-for-the-standby). With
     `"strict"` each write does; with `"barrier"` only `fsync` and `rename`. It can be changed while the module
-    serves."""
+    serves. Default: `farmctl module add` writes `"barrier"` for a database that syncs each commit; otherwise
+    `"strict"`."""
     standby_timeout: Annotated[float, timeout_from(MIN_STANDBY_TIMEOUT_S), Key(modes=_MIRROR)] = 0.0
     """Mode `mirror`: the primary runs degraded when the standby's disk or link has held up a write for this long; at
     least 1 s. More than 5 s takes full effect when the mirror next starts. Default: `"2s"`."""
@@ -547,7 +548,8 @@ class ModuleFile(Table):
     the time that your storage takes to change paths: 120 s for Linux's iSCSI. Default: `"30s"`."""
     trial: Annotated[_AutoOrManual, _true_if_auto("tries_standby")] = "manual"
     """Mode `mirror`: with `"auto"` the [standby's drill](../how-to/test-failover.md) runs after each change, and daily.
-    Templates set it, and for a libvirt guest it is the default."""
+    Default: `"auto"` from `farmctl module add` with a template, a stack or a guest; in a file of your own,
+    `"manual"`."""
     trial_at: Annotated[str, Field(pattern=f"^({TIME_OF_DAY})?$"), Key(modes=_MIRROR)] = ""
     """Mode `mirror`: the time of the standby's daily drill, such as `"03:30"` in the standby's local time."""
     floating: Annotated[bool, Key(modes=_LIGHT)] = False
@@ -572,7 +574,7 @@ class ModuleFile(Table):
     module. A client is an IPv4 address or an IPv6 /64."""
     proxy: ProxyTable | None = None
     """The module runs [HAProxy on every node](../how-to/proxy.md), at the ports of its rules. Ports 443 and 8443 speak
-    HTTPS. The application's keys [keep their meaning](../how-to/proxy.md#the-applications-keys)."""
+    HTTPS. The application's keys [keep their meaning](haproxy.md#the-applications-keys)."""
     application: ApplicationTable | None = None
     """The module belongs to an [application](../how-to/application.md). Each deployment rewrites the keys that
     `farm-app.toml` decides, and keeps the others."""

@@ -206,7 +206,7 @@ def _why_no_share(config: FarmConfig, report: EngineReport, group: int) -> str:
             return f"{name} is drained"
         return f"{name} has weight 0 in group {config.groups[group].name}"
     bitmaps = report.bitmaps[group] if group < len(report.bitmaps) else Bitmaps()
-    return "" if bitmaps.own else f"{name} owns no bucket of group {config.groups[group].name} yet"
+    return "" if bitmaps.own else f"{name} has no share of service {config.groups[group].name} yet"
 
 
 def is_in_force(config: FarmConfig, module: ModuleConfig) -> bool:

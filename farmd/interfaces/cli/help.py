@@ -17,7 +17,7 @@ from farmd.base.findings.catalogue import kinds_by_code
 from farmd.base.findings.catalogue.usage import NO_SUCH_TOPIC
 from farmd.base.findings.finding import FindingKind
 from farmd.base.findings.template import outline
-from farmd.base.manual import linked_topic, manual, title_of, topics
+from farmd.base.manual import linked_topic, manual, text_of, title_of, topics
 from farmd.base.phrases import paragraph
 from farmd.interfaces.cli.command_table import COMMANDS
 from farmd.interfaces.cli.errors import exit_code_table
@@ -51,8 +51,11 @@ def help(  # noqa: A001 - the command's name
     else:
         kinds = kinds_by_code().get(query, []) if query else []
         parts.append(_finding_help(kinds))
-        wanted = dict.fromkeys([query.replace(" ", "-"), *(kind.runbook for kind in kinds)])
-        parts += [_render_page(session, pages[topic], pages) for topic in wanted if topic in pages]
+        own_page = query.replace(" ", "-")
+        for runbook in dict.fromkeys([own_page, *(kind.runbook for kind in kinds if kind.topic != own_page)]):
+            topic, _, anchor = runbook.partition("#")
+            if topic in pages:
+                parts.append(_render_page(session, pages[topic], anchor, pages))
     if not any(parts):
         commands = [path.split()[0] for path in COMMANDS]
         close_matches = difflib.get_close_matches(query, list(dict.fromkeys([*pages, *commands, *kinds_by_code()])))
@@ -96,8 +99,8 @@ def _topic_index(pages: dict[str, Path]) -> str:
     )
 
 
-def _render_page(session: Session, page: Path, pages: dict[str, Path]) -> str:
-    """Render the manual's Markdown `page` as text for this terminal, with links as `farmctl help` commands.
+def _render_page(session: Session, page: Path, anchor: str, pages: dict[str, Path]) -> str:
+    """Render the manual's `page`, or its section `anchor`, for this terminal. Links become `farmctl help` commands.
 
     `pages` has all of the manual's pages by topic, to resolve the links.
     """
@@ -108,10 +111,10 @@ def _render_page(session: Session, page: Path, pages: dict[str, Path]) -> str:
         if "://" in link:
             return link
         topic = linked_topic(page, link, pages)
-        return f"farmctl help {topic}" if topic and pages[topic] != page else ""
+        return f"farmctl help {topic}" if topic and (anchor or pages[topic] != page) else ""
 
     width = min(shutil.get_terminal_size().columns - 1, _WIDEST)
-    return TerminalText(session.style, reach).render(page.read_text(encoding="utf-8"), width)
+    return TerminalText(session.style, reach).render(text_of(page, anchor), width)
 
 
 @verb(any_node=True)

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from farmd.model.sync import SharedPathData
 
 _COLOURS = {"Ready": "green", "Transient": "yellow", "NotReady": "red", "up": "green", "init": "yellow", "down": "red"}
+_RUNS_ON = {"farm": "all nodes", "light": "one node"}
 _PATH_COLOURS = {"current": "green", "unpublished": "yellow"} | dict.fromkeys(
     ("behind", "empty", "unmounted", "not-reloaded"), "red"
 )
@@ -34,10 +35,11 @@ def modules_table(
         if isinstance(data, str):
             rows.append((name, node, "mirror", "unknown", "", "", "", data))
             continue
-        state, clients = state_word(data["state"]), "yes" if data["serving"] else "no"
+        state, clients = state_word(data["state"], data["mode"]), "yes" if data["serving"] else "no"
         fault = fault_of(data if with_steps else data | {"way_out": ""})
-        rows.append((name, node, data["mode"], state, data["readiness"], age(data["since"], now), clients, fault))
-    head = ("MODULE", "NODE", "MODE", "STATE", "", "SINCE", "CLIENTS", "TROUBLE")
+        runs_on = _RUNS_ON.get(data["mode"], data["mode"])
+        rows.append((name, node, runs_on, state, data["readiness"], age(data["since"], now), clients, fault))
+    head = ("MODULE", "NODE", "RUNS ON", "STATE", "", "SINCE", "CLIENTS", "TROUBLE")
     return table(head, rows, style=style, colours=_COLOURS) if rows else ""
 
 

@@ -13,7 +13,7 @@ from typing import Any
 from jinja2 import Template
 
 from farmd.base.findings.runbooks import runbook_of
-from farmd.base.manual import linked_topic, manual, title_of, topics
+from farmd.base.manual import anchor_of, linked_topic, manual, title_of, topics
 
 _CODE = re.compile(
     r'<(pre|textarea|code|svg|title)\b.*?</\1>|<(\w+) [^>]*class="[^"]*\b(?:diff|path)\b.*?</\2>|<[^>]*>|`([^`<>]+)`',
@@ -71,7 +71,7 @@ def manual_page(topic: str) -> ManualPage:
     for block, following in pairwise(blocks):
         block.attrs.pop("style", None)  # The console's security policy forbids it.
         if block.type == "heading_open":
-            block.attrs["id"] = re.sub(r"[^\w -]", "", following.content.lower()).replace(" ", "-")
+            block.attrs["id"] = anchor_of(following.content)
         elif block.type == "table_open":
             block.attrs |= {"class": "data", "tabindex": "0"}
         is_dead = False

@@ -241,7 +241,7 @@ def _findings(agent: Agent, *, in_sync: bool, connected: bool) -> AgentStatus:
     return {
         "trouble": ". Also, ".join(map(str, findings)),
         "findings": [
-            {"code": finding.kind.code, "runbook": finding.kind.runbook, "values": dict(finding.values)}
+            {"code": finding.kind.code, "runbook": finding.kind.topic, "values": dict(finding.values)}
             for finding in findings
         ],
         "has_disk_trouble": bool(of_disk or any(of_data)),

@@ -100,7 +100,7 @@ def denied(state: MirrorState, register: Register) -> FarmError:
         step = (
             f"Let {peer} connect, and try again: it must run, and its port must be open. "
             "If neither replica counts then, "
-            "the arbiter only remembers a removed mirror. "
+            "the tiebreaker only remembers a removed mirror. "
             f"To overwrite the files of {peer} unseen, promote this node"
         )
     else:

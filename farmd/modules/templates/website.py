@@ -113,7 +113,8 @@ def _watch_own_certificates(proposal: SiteProposal, sites: Sequence[VirtualHost]
     if by_name:
         proposal.notes.append(
             f"WARNING: each node's Caddy gets its own certificate for {some_of(list(by_name))}. The authority's "
-            "requests reach any node, so some nodes will have none. Give all the same one: see `farmctl help caddy`"
+            "requests reach any node, so some nodes will have none. Give all the same one: "
+            "see `farmctl help web-servers`"
         )
 
 
@@ -146,7 +147,7 @@ def _certificate_notes(certificates: Sequence[str], config: FarmConfig) -> list[
     needs_certbot = any(_is_below(path, [CERTBOT_FOLDER]) for path in certificates)
     if not needs_certbot or _is_below(CERTBOT_FOLDER, [shared.path for shared in config.shared]):
         return []
-    step = "Before `farmctl sync`, run `farmctl cluster certbot -d NAME --keep`: see `farmctl help https-website`"
+    step = "Before `farmctl sync`, run `farmctl cluster certbot -d NAME --keep`: see `farmctl help website`"
     return [f"the other nodes need the certificates in {CERTBOT_FOLDER}, too. {step}"]
 
 

@@ -24,7 +24,7 @@ PACKAGES = (
 )
 PASSWORD = "p4ss 'w0rd' $HOME #x"
 CHAT_NAME = f"chat.{DOMAIN}"
-_AS_INSTALLED = f"""
+AS_INSTALLED = f"""
 ip route replace default via {GATEWAY}
 update-ca-certificates
 rm /etc/nginx/conf.d/farm.conf /var/www/stream.txt
@@ -49,7 +49,7 @@ class ApplicationCluster:
 
     def __init__(self, lab, nodes, acme_url, database_host):
         self.lab, self.farm, self.nodes = lab, Farm(lab), list(nodes)
-        self._acme_url, self._database_host = acme_url, database_host
+        self.acme_url, self._database_host = acme_url, database_host
 
     def type_in(self, commands, node="node1"):
         return type_in(self.lab, node, commands)
@@ -60,9 +60,10 @@ class ApplicationCluster:
         lines = [f"DATABASE_HOST={self._database_host}", f'DATABASE_PASSWORD="{password}"', "GREETING=hello"]
         self.lab.server("node1").path("/opt/shop.env").write_text("\n".join(lines) + "\n")
         sh(self.lab, "node1", make_shop())
-        commands = recipe(GUIDE, "--env-file").replace("--agree-tos", f"--agree-tos --server {self._acme_url}")
-        assert len(commands.splitlines()) <= 3
-        return self.type_in(f"export HOME=/opt; cd {SHOP}\n{commands}")
+        commands = recipe(GUIDE, "--agree-tos").replace("--agree-tos", f"--agree-tos --server {self.acme_url}")
+        return self.type_in(
+            f"export HOME=/opt; cd {SHOP}\nfarmctl module secret shop --env-file ~/shop.env\n{commands}"
+        )
 
     def set_up_chat(self):
         sh(self.lab, "node1", f"export HOME=/root\n{make_chat()}")
@@ -150,7 +151,7 @@ def application_cluster(lab, package, folder, nodes, *, is_mirrored):
         install_on_all(lab, package)
         add_addresses(lab.plan)
         for node in servers:
-            sh(lab, node, _AS_INSTALLED)
+            sh(lab, node, AS_INSTALLED)
         for node in servers[2 if is_mirrored else 1 :]:
             sh(lab, node, "systemctl disable --now postgresql")
         sh(lab, "node1", _DATABASE)

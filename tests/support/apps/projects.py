@@ -3,8 +3,10 @@
 
 from farmd.lab.plan import SITE_NAME
 from tests.servers.documents import recipe
+from tests.servers.terminal import in_lab
 
-GUIDE = "how-to/django.md"
+GUIDE, APPLICATIONS = "start/django.md", "how-to/application.md"
+WITH_UPLOADS = ', "/media/" = "media" }\nuploads = ["media"]'
 SHOP, CHAT = "/opt/shop", "/opt/chat"
 DOMAIN = SITE_NAME.removeprefix("www.")
 TIMER_S = 30
@@ -23,13 +25,13 @@ printf '[console_scripts]\ngunicorn = gunicorn.app.wsgiapp:run\n' >debian-1.dist
 touch debian-1.dist-info/RECORD; python3 -m zipfile -c {SHOP}/debian-1-py3-none-any.whl *
 cd {SHOP}; printf -- '--no-index\n./debian-1-py3-none-any.whl\n' >requirements.txt
 """
+_OWN_APP = 'INSTALLED_APPS.insert(0, "orders")\n'
 _SETTINGS = f"""
 import os
 DEBUG = False
 ALLOWED_HOSTS = ["{SITE_NAME}", "{DOMAIN}"]
 STATIC_ROOT = BASE_DIR / "staticfiles"
 SECURE_PROXY_SSL_HEADER = ("HTTP_X_FORWARDED_PROTO", "https")
-INSTALLED_APPS.insert(0, "orders")
 DATABASES["default"] = dict(
     ENGINE="django.db.backends.postgresql", NAME="shop", USER="shop", CONN_MAX_AGE=60,
     HOST=os.environ["DATABASE_HOST"], PASSWORD=os.environ["DATABASE_PASSWORD"],
@@ -47,7 +49,7 @@ RELEASE = "v1"
 def page(request):
     if request.method == "POST":
         Order.objects.create()
-    text = f"{os.environ['GREETING']} {Order.objects.exists()}"
+    text = f"{os.environ.get('GREETING', 'hello')} {Order.objects.exists()}"
     return HttpResponse(text, headers={"Farm-Node": socket.gethostname(), "Farm-Release": RELEASE})
 
 urlpatterns += [path(name, page) for name in ("up", "article", "order", "favicon.ico")]
@@ -108,15 +110,19 @@ def _append(path, text):
     return f"mkdir -p $(dirname {path}); cat >>{path} <<'END'\n{text}\nEND\n"
 
 
-def _guides_file(words):
-    return recipe(GUIDE, words).replace("example.com", DOMAIN)
+def _guides_file(words, guide=GUIDE):
+    return in_lab(recipe(guide, words).replace("example.com", DOMAIN))
 
 
-def make_shop():
-    """Return the script that makes the Django project. Its timer runs every `TIMER_S`."""
+def make_shop(*, is_as_on_page=False):
+    """Return the script that makes the Django project. Its timer runs every `TIMER_S`.
+
+    Unless it `is_as_on_page`, it has no uploads, and takes its database's host from the environment.
+    """
+    app_file = _guides_file("[timer.cleanup]").replace('"daily"', f'"*:*:0/{TIMER_S}"')
     files = {
-        "shop/settings.py": _SETTINGS,
-        "shop/urls.py": _URLS,
+        "shop/settings.py": (_guides_file("DATABASES") if is_as_on_page else _SETTINGS) + _OWN_APP,
+        "shop/urls.py": (_guides_file("urlpatterns") if is_as_on_page else "") + _URLS,
         "orders/models.py": _MODELS,
         "orders/management/commands/send_mail.py": _WORKER,
         "orders/management/commands/clearsessions.py": _TIMER,
@@ -124,11 +130,12 @@ def make_shop():
         "orders/static/tab.js": "// tab",
         "orders/static/logo.svg": "<svg/>",
         ".gitignore": "__pycache__",
-        "farm-app.toml": _guides_file("[timer.cleanup]").replace('"daily"', f'"*:*:0/{TIMER_S}"'),
+        "farm-app.toml": app_file if is_as_on_page else app_file.replace(WITH_UPLOADS, " }"),
     }
     script = f"{_WHEEL}\ndjango-admin startproject shop .; python3 manage.py startapp orders\n"
     script += "".join(_append(path, text) for path, text in files.items())
-    return f"{script}\nDATABASE_HOST=/none DATABASE_PASSWORD= python3 manage.py makemigrations orders{_COMMIT}"
+    no_database = "SECRET_KEY=x DATABASE_HOST=/none DATABASE_PASSWORD="
+    return f"{script}\n{no_database} python3 manage.py makemigrations orders{_COMMIT}"
 
 
 def make_chat():
@@ -136,7 +143,7 @@ def make_chat():
     files = {
         "server.js": _SERVER,
         "package.json": '{"name": "chat", "version": "1.0.0"}',
-        "farm-app.toml": _guides_file("node server.js"),
+        "farm-app.toml": _guides_file("node server.js", APPLICATIONS),
     }
     script = f"mkdir -p {CHAT}; cd {CHAT}\n" + "".join(_append(path, text) for path, text in files.items())
     return f"{script}\nnpm install --offline --package-lock-only --no-audit{_COMMIT}"

@@ -104,7 +104,7 @@ def test_a_group_whose_clients_no_node_takes_is_an_error() -> None:
     """Commands that were given at the same moment on several nodes are each allowed, and together too many."""
     drained = farms.view(drained=frozenset(farms.NODES))
     first, second, *_ = problems(farms.report(drained))
-    assert first.startswith("error: no node takes new clients of group default: ")
+    assert first.startswith("error: no node takes new clients of service default: ")
     assert second.startswith("error: no node takes new clients of group heavy: ")
     view = farms.view()
     (text,) = problems(farms.report(replace(view, weights=(view.weights[0], bytes(len(view.weights[1]))))))

@@ -26,7 +26,9 @@ def test_what_new_clients_noticed_is_summed_up() -> None:
 @pytest.mark.parametrize("bench", SUITE, ids=lambda bench: bench.name)
 def test_a_bench_imports_and_is_on_the_page(bench):
     assert callable(importlib.import_module(bench.command.split()[0]).main)
-    assert f"`{figures.read_results()[bench.name]['command']}`" in figures.PAGE.read_text()
+    assert f"`{figures.read_results()[bench.name]['command']}`" in "".join(
+        page.read_text() for page in figures.TEMPLATES
+    )
 
 
 def test_a_run_goes_on_after_a_failure_and_a_resumed_one_repeats_only_that(tmp_path, monkeypatch):
@@ -62,9 +64,9 @@ def test_the_page_names_the_machine_once_only_if_all_results_share_it():
     host = {"cpu": "Abacus", "cpus": 2, "kernel": "6.1.0", "load": [7]}
     for bench in SUITE:
         results[bench.name] |= {"host": host, "began_idle": True}
-    assert [text.count("Abacus") for text in figures.pages(results).values()] == [1, 1]
+    assert [text.count("Abacus") for text in figures.pages(results).values()] == [1, 0, 1]
 
     del results["sync"]["began_idle"]
-    page = figures.pages(results)[figures.PAGE]
+    page = "".join(figures.pages(results)[path] for path in figures.TEMPLATES)
     assert page.count("Abacus") == len(SUITE)
     assert page.count("Abacus, Linux 6.1, load average 7") == 1

@@ -58,6 +58,6 @@ def test_the_pages_name_the_affinity_beside_each_figure_that_needs_it():
     pages = figures.pages(results)
 
     beside_haproxy = [line for line in pages[figures.README].splitlines() if "HAProxy" in line and line[0] == "|"]
-    assert len(beside_haproxy) == 4
+    assert len(beside_haproxy) == 1
     assert all("with `client-ip-port`" in line for line in beside_haproxy)
     assert "passes its check | 60 (150 ms) | 59 (150 ms) |" in pages[figures.PAGE]

@@ -17,7 +17,7 @@ CERTIFICATE_INVALID = refusal(
     "the certificate",
     "it cannot be read: {cause}",
     "Give PEM files without a password",
-    runbook="console",
+    runbook="watch#the-console",
     raises=BadRequest,
 )
 CERTIFICATE_KEY_DIFFERS = CERTIFICATE_INVALID.variant(
@@ -83,7 +83,7 @@ LOGIN_FROM_ELSEWHERE = refusal(
     "login",
     "it did not begin in this browser",
     "Sign in again",
-    runbook="console",
+    runbook="watch#the-console",
     raises=NotPermitted,
 )
 WRONG_PASSWORD = LOGIN_FROM_ELSEWHERE.variant(
@@ -95,7 +95,7 @@ NO_OPENID_PROVIDER = refusal(
     "{file}",
     "this node has none",
     "Sign in with a password",
-    runbook="console",
+    runbook="watch#the-console",
     raises=NotFound,
 )
 NO_SUCH_OPERATION = refusal(
@@ -149,25 +149,29 @@ UPGRADE_RUNNING = refusal(
     "the package",
     "another package is being installed",
     "See `farmctl status` in a minute",
-    runbook="upgrade",
+    runbook="reboot#upgrade-farmd",
 )
 PACKAGE_DAMAGED = refusal(
-    "package-damaged", "the package", "it arrived incomplete or damaged", "Send it again", runbook="upgrade"
+    "package-damaged",
+    "the package",
+    "it arrived incomplete or damaged",
+    "Send it again",
+    runbook="reboot#upgrade-farmd",
 )
 NOT_INSTALLED_FROM_PACKAGE = refusal(
     "not-installed-from-package",
     "this node",
     "farmd was not installed from its package here",
     "{remedy}",
-    runbook="upgrade",
+    runbook="reboot#upgrade-farmd",
 )
 PACKAGE_DOES_NOT_FIT = refusal(
     "package-does-not-fit",
     "the package",
     "it is a .{given} for {built_for}",
     "Name the .{needed} for {architecture}",
-    runbook="upgrade",
+    runbook="reboot#upgrade-farmd",
 )
 UPGRADE_FAILED = refusal(
-    "upgrade-failed", "{program}", "{cause}", "See `journalctl -xe`", runbook="upgrade", raises=KernelError
+    "upgrade-failed", "{program}", "{cause}", "See `journalctl -xe`", runbook="reboot#upgrade-farmd", raises=KernelError
 )

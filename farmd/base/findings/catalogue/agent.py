@@ -37,16 +37,16 @@ SEARCH_TIMED_OUT = COMMAND_TIMED_OUT.variant(
 )
 ARBITER_UNREACHABLE = refusal(
     "arbiter-unreachable",
-    "the arbiter",
+    "the tiebreaker",
     "{cause}",
     "Make sure that this node reaches it",
-    runbook="tiebreaker-down",
+    runbook="no-quorum#the-tiebreaker-is-down",
     raises=FarmError,
 )
 PROMOTION_AWAITS_ARBITER = ARBITER_UNREACHABLE.variant(
     about="promote",
-    text="nobody knows whose data are newest until the arbiter answers: {cause}",
-    remedy="{remedy}. When the arbiter answers, this node becomes primary, unless the arbiter denies that",
+    text="nobody knows whose data are newest until the tiebreaker answers: {cause}",
+    remedy="{remedy}. When the tiebreaker answers, this node becomes primary, unless the tiebreaker denies that",
     raises=TimedOut,
 )
 PROMOTION_WITHOUT_ARBITER = ARBITER_UNREACHABLE.variant(
@@ -57,17 +57,17 @@ PROMOTION_WITHOUT_ARBITER = ARBITER_UNREACHABLE.variant(
 )
 REGISTER_FILE_UNREADABLE = refusal(
     "register-damaged",
-    "the arbiter",
+    "the tiebreaker",
     "its file {path} cannot be read: {cause}",
     "Delete it, and start the mirror again: this node rewrites it",
-    runbook="tiebreaker-down",
+    runbook="no-quorum#the-tiebreaker-is-down",
     raises=FarmError,
 )
 REGISTER_FILE_UNWRITABLE = REGISTER_FILE_UNREADABLE.variant(
     text="its file {path} cannot be written: {cause}", remedy="{remedy}"
 )
 REGISTER_UNREADABLE = REGISTER_FILE_UNREADABLE.variant(
-    about="register {name}", text="it cannot be read: {cause}", remedy="{remedy}"
+    about="primary record {name}", text="it cannot be read: {cause}", remedy="{remedy}"
 )
 PEER_DOES_NOT_SAY = refusal(
     "peer-not-ready",
@@ -88,7 +88,7 @@ PRIMARY_NEEDS_THIS_NODE = refusal(
     "stop",
     "the primary would be unable to go on alone, and would step down: {cause}",
     "Fix that first, or stop the primary first. --force stops this node anyway",
-    runbook="tiebreaker-down",
+    runbook="no-quorum#the-tiebreaker-is-down",
 )
 REPLICA_IS_EMPTY = refusal(
     "replica-is-empty",
@@ -102,7 +102,7 @@ REPLICA_MAY_BE_STALE = refusal(
     "promote",
     "{cause}",
     "Promote {peer}. Only if it is down and stays down, promote this node",
-    runbook="stale-replica",
+    runbook="no-primary#a-stale-replica",
 )
 MODULE_REPLICA_MAY_BE_STALE = REPLICA_MAY_BE_STALE.variant(
     remedy="Do what `farmctl status` says on {peer}. Only if it is down and stays down, promote this node"
@@ -113,14 +113,14 @@ WAITS_FOR_DISK = refusal(
     "{cause}",
     "Try again when the disk answers. With --force this node does not wait for it: as after a crash, the last writes "
     "may be missing, except those that the mirror's `ack` mode promises",
-    runbook="disk-failed",
+    runbook="disk#a-failed-disk",
 )
 REPLICA_UNREADABLE = refusal(
     "replica-unreadable",
     "{verb}",
     "{cause}, so this replica cannot be read",
     "`farmctl status --verbose` says how to go on",
-    runbook="disk-failed",
+    runbook="disk#a-failed-disk",
 )
 DIRECTORY_IN_USE = refusal(
     "directory-in-use",
@@ -142,7 +142,7 @@ VERIFY_INCONCLUSIVE = refusal(
     "some names differed or could not be compared, and comparing them again took over the {freeze_s:g} s for which "
     "changes may be frozen. They may only have been in use, or the replicas may really differ",
     "Until a verify succeeds, assume that the replicas may differ. For the next try, {write_less}",
-    runbook="replicas-differ",
+    runbook="replicas-differ#files-differ",
     raises=TimedOut,
 )
 UNMOUNTED = refusal(
@@ -160,18 +160,18 @@ RESYNC_TIMED_OUT = refusal(
     "its last pass took longer than {within_s:g} s, the limit for freezing changes",
     "It is tried again after a pause, and may then freeze changes for {next_s:g} s. If it never ends, {write_less}. "
     "Make sure that {folder} has room on both nodes: if not, each pass reads every file",
-    runbook="resync-stuck",
+    runbook="replicas-differ#a-resync-is-stuck",
     raises=TimedOut,
 )
 RESYNC_INCOMPLETE = refusal(
-    "resync-incomplete", "resync", "{cause}", "{remedy}", runbook="resync-stuck", raises=FarmError
+    "resync-incomplete", "resync", "{cause}", "{remedy}", runbook="replicas-differ#a-resync-is-stuck", raises=FarmError
 )
 PEER_FAILED = refusal(
     "peer-failed",
     "the peer",
     "{cause}",
     "See `farmctl status --verbose` there",
-    runbook="resync-stuck",
+    runbook="replicas-differ#a-resync-is-stuck",
     raises=PeerError,
 )
 NOT_RECEIVING = refusal(
@@ -248,16 +248,19 @@ STREAM_TLS_FAILED = MIRROR_TLS_FAILED.variant(
 
 # ---- in the agent's status. It names servers by number; farmd puts their names in ----
 
-ARBITER_FAILED = warning("arbiter-failed", "{cause}", "", runbook="tiebreaker-down")
+ARBITER_FAILED = warning("arbiter-failed", "{cause}", "", runbook="no-quorum#the-tiebreaker-is-down")
 ARBITER_NOT_CHANGED = warning(
-    "arbiter-not-changed", "this node still asks its old arbiter: {cause}", "", runbook="tiebreaker-down"
+    "arbiter-not-changed",
+    "this node still asks its old tiebreaker: {cause}",
+    "",
+    runbook="no-quorum#the-tiebreaker-is-down",
 )
-FAILOVER_NOT_READY = warning("failover-not-ready", "{cause}", "", runbook="tiebreaker-down")
-RESYNC_FAILED = warning("resync-failed", "the resync failed: {cause}", "", runbook="resync-stuck")
+FAILOVER_NOT_READY = warning("failover-not-ready", "{cause}", "", runbook="no-quorum#the-tiebreaker-is-down")
+RESYNC_FAILED = warning("resync-failed", "the resync failed: {cause}", "", runbook="replicas-differ#a-resync-is-stuck")
 RESYNC_FAILED_ON_DISK = RESYNC_FAILED.variant(
-    text="the last resync failed on this node's disk (see `dmesg`): {cause}", runbook="disk-failed"
+    text="the last resync failed on this node's disk (see `dmesg`): {cause}", runbook="disk#a-failed-disk"
 )
-REPLICAS_DIFFER = error("replicas-differ", "{cause}", "", runbook="replicas-differ")
+REPLICAS_DIFFER = error("replicas-differ", "{cause}", "", runbook="replicas-differ#files-differ")
 """A status shows it as a warning if some names were only not compared."""
 PEER_LOST = warning("mirror-peer-lost", "{cause}", "", runbook="node-lost")
 
@@ -283,7 +286,7 @@ DISK_HANGS = error(
     "{cause}",
     "See `dmesg`. After {limit_s:g} s this node hands over to node {other} by itself. To do that now, run "
     "`farmctl switchover {mirror} --force` here",
-    runbook="disk-failed",
+    runbook="disk#a-failed-disk",
     events=("mirror.disk-hangs",),
 )
 DISK_HANGS_NOT_PRIMARY = DISK_HANGS.variant(
@@ -309,7 +312,7 @@ DISK_FAILED = warning(
     "disk-failed",
     "this node's disk has failed a read or a write, and may lack data that programs still see",
     "Run `farmctl switchover {mirror}`: this replica is then compared and repaired",
-    runbook="disk-failed",
+    runbook="disk#a-failed-disk",
     events=("mirror.disk-failed",),
 )
 DISK_FAILED_IN_RESYNC = DISK_FAILED.variant(
@@ -317,7 +320,7 @@ DISK_FAILED_IN_RESYNC = DISK_FAILED.variant(
     "this replica is then compared "
     "and repaired"
 )
-REPLICA_UNWRITABLE = warning("replica-unwritable", "{cause}", "", runbook="disk-failed")
+REPLICA_UNWRITABLE = warning("replica-unwritable", "{cause}", "", runbook="disk#a-failed-disk")
 PEER_REPLICA_UNWRITABLE = REPLICA_UNWRITABLE.variant(
     text="the file system of node {other} takes no changes, so that node cannot take over",
     remedy="`farmctl status {mirror}` there says how to fix it",
@@ -327,7 +330,7 @@ REPLICA_FULL = warning(
     "replica-full",
     "the disk of node {number} is full, so writes may fail",
     "Make room on that disk",
-    runbook="disk-full",
+    runbook="disk#a-full-disk",
 )
 REPLICA_IMAGE_FULL = REPLICA_FULL.variant(
     text="the image is full, so writes may fail", remedy="Delete what is not needed in {directory}"

@@ -121,7 +121,7 @@ PEER_TOO_OLD = refusal(
     "the request to {node}",
     "farmd is too old to know the field {field}",
     "Give {node} the version of {me} with `farmctl upgrade`, then try again",
-    runbook="upgrade",
+    runbook="reboot#upgrade-farmd",
     raises=BadRequest,
 )
 PASSED_ON_TWICE = refusal("passed-on-twice", "{path}", "a request can be passed on only once", "Ask the node itself")

@@ -4,12 +4,12 @@
 from farmd.base.errors import FarmError
 from farmd.base.findings.finding import error, refusal, warning
 
-_PAGE = "application-data"
+_PAGE = "files-differ#an-application-has-data-on-one-node"
 _DECLARE = (
     'In farm-app.toml, name the folder in `uploads`{folder:?, as in uploads = ["{folder}"]}, which gives its files to '
     "all nodes, or in `disposable` if they may be lost. A single file belongs into such a folder. Then deploy"
 )
-_USE_MIRROR = "Keep the data in a database on a mirror, such as PostgreSQL: see `farmctl help postgresql`"
+_USE_MIRROR = "Keep the data in a database on a mirror, such as PostgreSQL: see `farmctl help database`"
 
 FILES_ON_ONE_NODE = error(
     "application-files-on-one-node",

@@ -14,27 +14,27 @@ NODE_SLOW = warning(
     "{server} is slower than the other nodes of {group}: {cause}" + _OUTCOME,
     "Look at its load, and at its application's log. It gets its share back by itself. "
     "If it is a smaller node, give it a lower weight",
-    runbook="some-clients-fail",
+    runbook="clients-fail#some-clients-fail",
     varying=_VARYING,
 )
 SHARE_RETURNING = warning(
     "share-returning",
     "{server} gets its share of {group} back step by step, and has {percent} % of its weight. Before that, {cause}",
     "Wait. If this comes again and again, look at the load of {server}, and at its application's log",
-    runbook="some-clients-fail",
+    runbook="clients-fail#some-clients-fail",
     varying=_VARYING,
 )
 NODE_FAILS_CLIENTS = error(
     "node-fails-clients",
     "{server} fails clients of {group}: {cause}" + _OUTCOME,
     "Read the application's error log. Once that is fixed, it gets its share back within a few minutes",
-    runbook="some-clients-fail",
+    runbook="clients-fail#some-clients-fail",
     varying=_VARYING,
 )
 NODE_UNTRIED = NODE_FAILS_CLIENTS.variant(
     text="{server} has given no good answer in {group} since it failed: {cause}",
     remedy="It has its share again, and its next clients will tell. Keep-alive clients stay on the other "
-    "nodes. If you have repaired it, `systemctl restart farmd` there ends the trial without disturbing clients",
+    "nodes. If you have repaired it, `systemctl restart farmd` there ends the probation without disturbing clients",
 )
 NODE_LONG_UNTRIED = NODE_UNTRIED.variant(severity=Severity.WARNING)
 
@@ -50,7 +50,7 @@ CLIENTS_GET_ERRORS = error(
     "clients-get-errors",
     "{group} answers with server errors on {serving}: {failed} of the last {clients} clients there got a status of 5xx",
     "Read the application's error log. If several nodes fail, look at what they share: a database, or a new release",
-    runbook="some-clients-fail",
+    runbook="clients-fail#some-clients-fail",
     nodes_in="serving",
 )
 MOST_REQUESTS_FAIL = CLIENTS_GET_ERRORS.variant(
@@ -64,7 +64,7 @@ FEW_ADDRESSES = warning(
     "its requests",
     'If the site keeps no sessions on its nodes, give its rules affinity = "client-ip-port"'
     "{is_module:?, with `farmctl module edit {group}`}",
-    runbook="some-clients-fail",
+    runbook="clients-fail#some-clients-fail",
     varying=("clients", "busiest", "percent"),
     nodes_in="busiest",
 )

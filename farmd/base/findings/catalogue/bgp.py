@@ -13,7 +13,7 @@ BGP_CANNOT_ANNOUNCE = error(
     "bgp-cannot-announce",
     "{me} cannot hand its VIPs to the routing daemon: {cause}",
     "See `ip address show farmd-bgp` and `dmesg`. The kernel must have veth interfaces",
-    runbook="vip-not-announced",
+    runbook="clients-fail#a-nodes-vips-are-not-announced",
     logged_as=_LOGGED,
 )
 BGP_DAEMON_DOWN = error(
@@ -21,7 +21,7 @@ BGP_DAEMON_DOWN = error(
     "no routing daemon answers on {me}, so routers may send it no clients: {cause}",
     "Install FRR or BIRD, or see `systemctl status frr bird`. FRR needs bgpd=yes in /etc/frr/daemons. "
     "If the daemon has its socket elsewhere, set `routing_socket` below [node] in farm.toml",
-    runbook="vip-not-announced",
+    runbook="clients-fail#a-nodes-vips-are-not-announced",
     logged_as=_LOGGED,
     after_s=_SETTLED_S,
 )
@@ -37,7 +37,7 @@ BGP_NO_SESSION = error(
     "bgp-no-session",
     "{daemon} on {me} has no established BGP session, so routers send it no clients",
     "See `{command}`. Check addresses and AS numbers on both sides, and that TCP port 179 and UDP port 3784 are open",
-    runbook="vip-not-announced",
+    runbook="clients-fail#a-nodes-vips-are-not-announced",
     logged_as=_LOGGED,
     after_s=_SETTLED_S,
 )
@@ -45,7 +45,7 @@ BGP_SESSION_DOWN = warning(
     "bgp-session-down",
     "{daemon} on {me} has no BGP session with {neighbours}",
     BGP_NO_SESSION.remedy,
-    runbook="vip-not-announced",
+    runbook="clients-fail#a-nodes-vips-are-not-announced",
     logged_as=_LOGGED,
     after_s=_SETTLED_S,
 )
@@ -53,7 +53,7 @@ BGP_NOT_EXPORTED = error(
     "bgp-not-exported",
     "{daemon} on {me} announces {vips} to no router",
     _COMPARE + ". Each IP version needs a session. Only farmd may put a VIP on an interface",
-    runbook="vip-not-announced",
+    runbook="clients-fail#a-nodes-vips-are-not-announced",
     logged_as=_LOGGED,
     after_s=_SETTLED_S,
 )
@@ -61,7 +61,7 @@ BGP_NOT_WITHDRAWN = error(
     "bgp-not-withdrawn",
     "{daemon} on {me} announces {vips}, although this node should get no clients there",
     _COMPARE + ". It must announce a VIP only while the interface farmd-bgp has it",
-    runbook="vip-not-announced",
+    runbook="clients-fail#a-nodes-vips-are-not-announced",
     logged_as=_LOGGED,
     after_s=_SETTLED_S,
 )

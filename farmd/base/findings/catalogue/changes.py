@@ -8,7 +8,7 @@ from farmd.base.findings.finding import refusal, warning
 CHANGE_UNSERVES_GROUP = refusal(
     "change-unserves-group",
     "this change",
-    "no node would serve group {group}, as the others are drained, away or have weight 0",
+    "no node would serve {group}, as the others are drained, away or have weight 0",
     "See `farmctl status`, and first let another node serve",
     runbook="change-config",
 )
@@ -50,7 +50,7 @@ VOTER_CHANGE_UNFINISHED = refusal(
     "this change",
     "an earlier change of the voters has not ended, so the cluster still needs {gone}",
     "Try again when `farmctl status` shows the voters of farm.toml",
-    runbook="config-stuck",
+    runbook="config-stuck#a-change-is-stuck",
 )
 EDIT_DROPS_MEMBER = refusal(
     "unapplied-edit",
@@ -82,7 +82,7 @@ EDIT_NOT_APPLIED = refusal(
     "the last edit of {stem}",
     "it was NOT applied: farmd had put it aside as {aside}, and `farmctl events` says why",
     SAVED_EDIT_REMEDY,
-    runbook="config-stuck",
+    runbook="config-stuck#a-change-is-stuck",
 )
 NUMBER_TAKEN = refusal(
     "number-taken",
@@ -123,7 +123,7 @@ KEY_NOT_IN_USE = refusal(
     "{key_file}",
     "the nodes use another key now. They would lose contact during the change, and reset connections",
     "Copy the farm.key that is in use from another node to this one. For new keys, run `farmctl cluster rekey`",
-    runbook="keys-exposed",
+    runbook="config-stuck#keys-are-exposed",
 )
 KEY_NOT_SHARED = KEY_NOT_IN_USE.variant(
     text="the other nodes still use the old key, so this node would drop out and reset its connections"
@@ -143,7 +143,7 @@ ENGINE_WITHOUT_FARMD = refusal(
     "this change",
     "it needs new engines, but on {names} the engine runs and farmd does not answer",
     "Start farmd there, or switch that node off. Then apply the change again",
-    runbook="config-stuck",
+    runbook="config-stuck#a-change-is-stuck",
 )
 FARM_REMOVED_FROM_FILE = refusal(
     "farm-removed-from-file",
@@ -156,7 +156,7 @@ RUN_DIRECTORY_READ_ONLY = refusal(
     "{folder}",
     "it is read-only, so farmd could not make its sockets when it starts again",
     "{remedy}",
-    runbook="disk-failed",
+    runbook="disk#a-failed-disk",
 )
 CONFIRMED_TOO_LATE = refusal(
     "change-undone",

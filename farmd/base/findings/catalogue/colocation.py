@@ -8,5 +8,5 @@ MODULES_APART = error(
     "module {module} runs on this node, but {followed}, which it follows, runs on {primary}",
     "`farmctl --node {primary} status {module}` says whether it can run there. "
     "To bring {followed} here instead, run `farmctl switchover {followed}` on {primary}",
-    runbook="follow-module",
+    runbook="own-service#keep-an-application-beside-its-database",
 )

@@ -7,6 +7,6 @@ REPLICAS_NOT_COMPARED = warning(
     "replicas-not-compared",
     "the replicas of {mirror} have not been compared for {age}: {cause}",
     "farmd tries again. `farmctl mirror verify {mirror}` on the primary does so at once",
-    runbook="replicas-differ",
+    runbook="replicas-differ#files-differ",
     varying=("age", "cause"),
 )

@@ -11,21 +11,21 @@ CONSENT_NEEDED = refusal(
     "{what}",
     "it needs your consent, and nothing is changed yet. {risks}",
     "To agree, add {options}",
-    runbook="changes",
+    runbook="change-config#read-the-plan-and-agree-to-it",
 )
 RISK_NOT_ACCEPTED = refusal(
     "risk-not-accepted",
     "{what}",
     "it has a risk that --yes does not cover, and nothing is changed yet. {risks}",
     "To take that risk, add {options}",
-    runbook="changes",
+    runbook="change-config#read-the-plan-and-agree-to-it",
 )
 PLAN_STALE = refusal(
     "plan-stale",
     "{what}",
     "the cluster has changed since you saw the plan, so nothing was done",
     "Ask for the change again, and read its new plan",
-    runbook="changes",
+    runbook="change-config#read-the-plan-and-agree-to-it",
 )
 RISK_NEEDS_ADMIN = refusal(
     "risk-needs-admin",

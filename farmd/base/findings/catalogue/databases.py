@@ -15,8 +15,8 @@ COMMITS_NOT_SYNCED = error(
 DATA_ONLY_IN_MEMORY = error(
     "data-only-in-memory",
     "module {module} would lose its data even in a switchover or a restart, because the database has {settings}",
-    "Let the running database write each commit to its disk: see `farmctl help redis`. " + _OR_CACHE,
-    runbook="redis",
+    "Let the running database write each commit to its disk: see `farmctl help databases`. " + _OR_CACHE,
+    runbook="databases#redis-and-valkey",
 )
 COMMIT_SYNC_UNKNOWN = warning(
     "commit-sync-unknown",
@@ -31,9 +31,9 @@ NOT_MADE_DURABLE = refusal(
     "not-made-durable",
     "{unit}",
     "a failover would lose its commits, and farmd cannot change that: {cause}",
-    "Fix that, or change its settings yourself: see `farmctl help redis`. If it is only a cache, declare its port "
+    "Fix that, or change its settings yourself: see `farmctl help databases`. If it is only a cache, declare its port "
     "disposable",
-    runbook="redis",
+    runbook="databases#redis-and-valkey",
 )
 
 DATABASE_ON_ALL_NODES = data_risk(

@@ -132,7 +132,7 @@ IMAGE_CANNOT_GROW = refusal(
     "{path}",
     "it cannot grow ({cause})",
     "See the kernel's log (`dmesg`), and `df` on both nodes",
-    runbook="disk-full",
+    runbook="disk#a-full-disk",
     raises=KernelError,
 )
 IMAGE_MAY_NOT_GROW = IMAGE_CANNOT_GROW.variant(

@@ -121,13 +121,13 @@ VIRTUAL_MAC_DROPPED = error(
     "virtual-mac-dropped",
     "{interface} drops frames for the virtual MAC {mac}, so no client reaches this node",
     "Restart farmd, or run `bridge fdb add {mac} dev {interface} self permanent`",
-    runbook="vip-silent",
+    runbook="clients-fail#the-vip-is-silent",
 )
 ARP_SETTING_WRONG = error(
     "arp-setting-wrong",
     "{interface}: {setting} is {value}, so {effect}",
     "Set net.ipv4.conf.{sysctl_name}.{setting}={least}, and find the script that changes it back",
-    runbook="some-clients-fail",
+    runbook="clients-fail#some-clients-fail",
 )
 LINK_LOCAL_MISSING = error(
     "link-local-missing",
@@ -138,7 +138,7 @@ RP_FILTER_STRICT = warning(
     "rp-filter-strict",
     "{interface}: rp_filter is strict, so it drops clients whom this node answers through another interface",
     "Set net.ipv4.conf.{sysctl_name}.rp_filter=2",
-    runbook="some-clients-fail",
+    runbook="clients-fail#some-clients-fail",
 )
 
 # ---- VIPs, ports, keys, peers and mirrors ----
@@ -147,7 +147,7 @@ VIP_ON_INTERFACE = error(
     "vip-on-interface",
     "{address} is on {interface}, so this node answers ARP for it with its own MAC and takes all clients",
     "Remove it there: ip address flush dev {interface} to {address}",
-    runbook="some-clients-fail",
+    runbook="clients-fail#some-clients-fail",
 )
 VIP_WITHOUT_FILTER = error(
     "vip-without-filter",
@@ -158,7 +158,7 @@ VIP_NOT_ON_LO = error(
     "vip-not-on-lo",
     "{address} is not on lo, so the kernel drops the packets that the filter accepts",
     "Restart farmd, or: ip address add {address}/{prefix} dev lo",
-    runbook="vip-silent",
+    runbook="clients-fail#the-vip-is-silent",
 )
 IPVS_UNTRACKED = warning(
     "ipvs-untracked",
@@ -170,7 +170,7 @@ VIP_ON_OTHER_HOST = error(
     "vip-on-other-host",
     "another host has {address} too, and takes its clients: its MAC is {macs}",
     "Find it by its MAC in the switch's address table, and remove {address} from it",
-    runbook="vip-silent",
+    runbook="clients-fail#the-vip-is-silent",
 )
 GATEWAY_UNANSWERED = warning(
     "gateway-unanswered",
@@ -197,7 +197,10 @@ KEY_FILE_MISSING = error(
     "Copy it from another node, or for a new cluster: farmctl cluster keygen {path}",
 )
 KEY_FILE_READABLE = error(
-    "key-file-readable", "{path} has mode {mode:04o}: others can read it", "chmod 600 {path}", runbook="keys-exposed"
+    "key-file-readable",
+    "{path} has mode {mode:04o}: others can read it",
+    "chmod 600 {path}",
+    runbook="config-stuck#keys-are-exposed",
 )
 KEY_FILE_UNUSABLE = error("key-file-unusable", "{path} is unusable: {problem}", "Copy it again from another node")
 PEER_NOT_SERVING = warning(
@@ -238,7 +241,7 @@ MIRROR_GUARD_MOUNT_FAILED = error(
     "mirror-cover-failed",
     "mirror {mirror}: {trouble}; {why}",
     "Stop the programs that use it, then run `farmctl mirror cover`",
-    runbook="unguarded-writes",
+    runbook="replicas-differ#unguarded-writes",
 )
 MIRROR_NOT_SERVING = error(
     "mirror-not-serving",
@@ -250,7 +253,7 @@ MIRROR_ONE_REPLICA = warning(
     "mirror-one-copy",
     "mirror {mirror} has only one current replica: {why}",
     "See `farmctl status {mirror}` on both nodes",
-    runbook="resync-stuck",
+    runbook="replicas-differ#a-resync-is-stuck",
 )
 
 # ---- behind a load balancer ----
@@ -282,7 +285,7 @@ VIP_NOT_ON_HOST = error(
     "vip-not-on-host",
     "{address} is not on this host, so the kernel drops packets for it",
     "Restart farmd",
-    runbook="vip-silent",
+    runbook="clients-fail#the-vip-is-silent",
 )
 HEALTH_URL_NOT_OK = warning(
     "health-url-not-ok",
@@ -308,13 +311,13 @@ FLOODING_BLOCKED_IN = error(
     "flooding-blocked-in",
     "{interface}: only broadcasts of {peer} arrive, not its frames to the virtual MAC",
     "{remedy}",
-    runbook="some-clients-fail",
+    runbook="clients-fail#some-clients-fail",
 )
 FLOODING_BLOCKED_OUT = error(
     "flooding-blocked-out",
     "{interface}: only our broadcasts reach {peer}, not our frames to the virtual MAC",
     "{remedy}",
-    runbook="some-clients-fail",
+    runbook="clients-fail#some-clients-fail",
 )
 FLOOD_TEST_INCOMPLETE = warning(
     "flood-test-incomplete",

@@ -68,13 +68,13 @@ NEW_PORT_SILENT = warning(
     "the new farm.toml is not in force: {me} gets no answer from {silent} on UDP port {port}",
     "Open that port in all firewalls, and check that each node runs and has that farm.toml. The change then goes on "
     "by itself. " + _WAY_BACK,
-    runbook="config-stuck",
+    runbook="config-stuck#a-change-is-stuck",
 )
 NEW_PORT_IN_USE = warning(
     "new-port-in-use",
     "the new farm.toml is not in force: {me} cannot open UDP port {port} ({cause})",
     "Stop the program that `ss -ulnp` shows for that port, then run `farmctl node reload` on that node. " + _WAY_BACK,
-    runbook="config-stuck",
+    runbook="config-stuck#a-change-is-stuck",
 )
 
 ENGINE_KINDS = {

@@ -83,9 +83,7 @@ RESTART_POLICY_STAYS = RESTART_POLICY_REMOVED.variant(
 FOREIGN_LISTENER = error(
     "foreign-listener",
     "module {module} does not answer at its port {port}: {program} does, and {standby} may get no copy of its data",
-    "Stop {program}, or add it to `services` "
-    + _LOCAL
-    + ". After a major upgrade, see `farmctl help update-application`",
+    "Stop {program}, or add it to `services` " + _LOCAL + ". After a major upgrade, see `farmctl help change-database`",
     runbook="switchover-refused",
     logged_as="module.unfit",
 )
@@ -121,7 +119,7 @@ STANDBY_VERSION_DIFFERS = warning(
     "standby-version-differs",
     "module {module} has another version of {packages} on {standby}",
     "Install the update on both nodes",
-    runbook="update-application",
+    runbook="change-database",
     nodes_in="standby",
 )
 LOSES_DATA = (DATA_NOT_MIRRORED, LINKED_WRITES_NOT_MIRRORED, CONTAINER_DATA_NOT_MIRRORED, FOREIGN_LISTENER)

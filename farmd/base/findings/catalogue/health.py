@@ -15,7 +15,7 @@ class Unhealthy(FarmError):
 _EVENTS = "See `farmctl events` for what happened"
 
 MIRROR_UNUSABLE = error("mirror-unusable", "mirror {mirror}: {why}", _EVENTS, runbook="no-primary")
-CLIENTS_UNSERVED = error("clients-unserved", "{why}", _EVENTS, runbook="some-clients-fail")
+CLIENTS_UNSERVED = error("clients-unserved", "{why}", _EVENTS, runbook="clients-fail#some-clients-fail")
 NO_VIEW = error("no-view", "the nodes have not agreed on who serves", _EVENTS, runbook="no-quorum")
 NOT_LET_IN = NO_VIEW.variant(text="the other nodes have not let this node in yet")
 NODE_NOT_UP = error("node-not-up", "{node} is {state}", _EVENTS, runbook="node-lost")
@@ -26,15 +26,15 @@ NO_CLUSTER = error(
     "no-cluster",
     "nothing is protected while this server is in no cluster",
     "`farmctl init` makes it the first node of a cluster; `farmctl join` lets it into one",
-    runbook="join-fails",
+    runbook="config-stuck#a-join-fails",
 )
 NODE_UNAVAILABLE = error(
-    "node-unavailable", "{peer} gets no new clients of group {group} ({why})", _EVENTS, runbook="module-restarts"
+    "node-unavailable", "{peer} gets no new clients of service {group} ({why})", _EVENTS, runbook="module-restarts"
 )
 NODE_UNATTENDED = NODE_UNAVAILABLE.variant(
-    text="farmd does not run on {peer}, which keeps the clients of group {group}"
+    text="farmd does not run on {peer}, which keeps the clients of service {group}"
 )
-NODES_UNAVAILABLE = NODE_UNAVAILABLE.variant(text="no node can serve all of group {group} ({why})")
+NODES_UNAVAILABLE = NODE_UNAVAILABLE.variant(text="no node can serve all of service {group} ({why})")
 SERVICE_AT_RISK = warning(
     "service-at-risk", "service {group} is at risk: {why}", "See `farmctl status`", runbook="node-unhealthy"
 )
@@ -48,7 +48,7 @@ SERVICE_STOPPED = error(
     "service-stopped",
     "service {module} is stopped on all its nodes",
     "Run `farmctl module start {module}` on each of them, or `farmctl module remove {module}`",
-    runbook="vip-silent",
+    runbook="clients-fail#the-vip-is-silent",
 )
 MODULE_STOPPED = warning(
     "module-stopped",
@@ -60,7 +60,7 @@ SERVICE_DOWN = error(
     "service-down",
     "service {group} is down{ports:? at {ports}}",
     "See the problems in `farmctl status`, and `farmctl events`",
-    runbook="vip-silent",
+    runbook="clients-fail#the-vip-is-silent",
 )
 SERVICE_STARTING = warning(
     "service-starting",

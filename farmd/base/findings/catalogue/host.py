@@ -58,7 +58,7 @@ JOIN_TCP_CLOSED = refusal(
     "the new server",
     "TCP port {port} of {address} does not answer {own} ({why})",
     _OPEN_FOR_NEW,
-    runbook="join-fails",
+    runbook="config-stuck#a-join-fails",
 )
 JOIN_UDP_CLOSED = JOIN_TCP_CLOSED.variant(
     text="datagrams of {size} bytes to UDP port {port} of {address} do not come back to {own}"

@@ -74,7 +74,7 @@ KEEPALIVED_LACKS_VIPS = KEEPALIVED_NOT_SWITCHED.variant(
     about="keepalived", text="it has started, but has not taken its VIPs, so farmd keeps them", remedy=""
 )
 DIRECTORS_NOT_SWITCHED = KEEPALIVED_NOT_SWITCHED.variant(
-    about="keepalived on the directors", remedy="See `farmctl help from-lvs`"
+    about="keepalived on the directors", remedy="See `farmctl help from-keepalived`"
 )
 TAKE_OVER_LOSES = refusal(
     "take-over-loses-service",

@@ -22,7 +22,7 @@ REMOVED_NODE_STAYS_OUT = refusal(
     "it was removed from the cluster, which has newer keys",
     "Move farm.toml away, and run the line that `farmctl invite` or `farmctl node replace` prints on a node of the "
     "cluster",
-    runbook="old-node-returns",
+    runbook="node-lost#an-old-node-returns",
 )
 REMOVAL_OUTSTANDING = warning(
     "removal-outstanding",

@@ -55,30 +55,30 @@ NO_VIEW_YET = refusal(
 LAST_NODE = refusal(
     "last-serving-node",
     "{action}",
-    "no other node would serve group {group}, so its clients would get no answer",
+    "no other node would serve {group}, so its clients would get no answer",
     "{remedy}",
     runbook="reboot",
 )
 LAST_NODE_LEAVES = LAST_NODE.variant(about="leave of {me}", remedy="{remedy}, or use --force")
 LAST_NODE_AWAY = LAST_NODE.variant(
     about="drain {node}",
-    text="it is away, so drained nodes serve group {group} in its place. After this drain nobody would",
+    text="it is away, so drained nodes serve {group} in its place. After this drain nobody would",
     remedy="First end another drain with `farmctl undrain NODE`, or use --force",
 )
 LAST_UNDRAINED_NODE = LAST_NODE.variant(
     about="drain {node}",
-    text="only drained nodes could serve group {group}, so they would all get new clients again",
+    text="only drained nodes could serve {group}, so they would all get new clients again",
     remedy="First end another drain with `farmctl undrain NODE`, or fix what `farmctl status` shows, or use --force",
 )
 ONLY_DRAINED_WEIGHTS = LAST_NODE.variant(
     about="a weight for {node}",
-    text="no node would serve group {group}, as all nodes with a weight would be drained",
+    text="no node would serve {group}, as all nodes with a weight would be drained",
     remedy="First run `farmctl undrain {node}`",
 )
 UNSERVED_AFTER_UNDO = refusal(
     "unserved-after-undo",
     "{action}",
-    "if nobody confirms the last change of the configuration, farmd undoes it. Then no node would serve group "
+    "if nobody confirms the last change of the configuration, farmd undoes it. Then no node would serve "
     "{group}, as the others are drained, away or have weight 0",
     "First run `farmctl cluster confirm`, or `farmctl rollback`{may_force:?, or use --force}",
     runbook="change-config",
@@ -102,14 +102,14 @@ VERSION_DIFFERS = refusal(
     "the new server",
     "it has farmd {theirs}, the cluster has {ours}",
     "Install the same version on it",
-    runbook="join-fails",
+    runbook="config-stuck#a-join-fails",
 )
 TOKEN_INVALID = refusal(
     "token-invalid",
     "the token",
     "it was used already, is mistyped, or is older than ten minutes",
     "Get another one with `farmctl invite` on a node of the cluster",
-    runbook="join-fails",
+    runbook="config-stuck#a-join-fails",
     raises=NotPermitted,
 )
 ALREADY_A_MEMBER = refusal(
@@ -118,7 +118,7 @@ ALREADY_A_MEMBER = refusal(
     "{node} with {address} is in the cluster already",
     "Give the new server another name (`hostnamectl hostname NAME`) or address; if {node} is lost, run `farmctl "
     "node replace {node}` on another node",
-    runbook="join-fails",
+    runbook="config-stuck#a-join-fails",
 )
 CLUSTER_FULL = refusal(
     "cluster-full", "{name}", "a cluster has room for {most} nodes", "First run `farmctl node remove NODE`"
@@ -128,7 +128,7 @@ NO_VOTE_FOR_OLD_KEYS = refusal(
     "this node",
     "the cluster has newer keys, so this node is out and gets no vote",
     "Let it join again: see `farmctl node replace`. If both nodes say so, delete the vote in the store",
-    runbook="old-node-returns",
+    runbook="node-lost#an-old-node-returns",
 )
 TIEBREAKER_UNUSABLE = refusal(
     "tiebreaker-unusable",

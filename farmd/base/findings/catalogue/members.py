@@ -13,7 +13,7 @@ FARM_NOT_STARTED = error(
     "run `farmctl apply` there. If the cluster is new, start farmd on all nodes. To begin without one, take it out of "
     "farm.toml on the others, and run `farmctl node reload` on each. After `farmctl cluster restore`, run "
     "`farmctl recover`",
-    runbook="join-fails",
+    runbook="config-stuck#a-join-fails",
 )
 
 _MAJORITY = "It must hear more than half of the voting nodes: `farmctl status` shows which it does not hear"
@@ -77,7 +77,7 @@ NODE_JOINING = warning(
     "node-joining",
     "{node} is joining",
     "Wait. If this lasts, run `farmctl status` on {node}: it says what keeps it out",
-    runbook="join-fails",
+    runbook="config-stuck#a-join-fails",
 )
 NODE_LEFT = warning(
     "node-left",
@@ -125,7 +125,7 @@ NODE_CLONED = warning(
     "It may be a clone or a replay of heartbeats, or that address in farm.toml is wrong",
     "If it is the real node, correct its address in this node's farm.toml and run `farmctl apply` here. "
     "If it is a clone, switch it off, or run `systemctl disable --now farmd farm-engine` there",
-    runbook="old-node-returns",
+    runbook="node-lost#an-old-node-returns",
     events=("member.cloned",),
 )
 NODE_REMOVED = error(
@@ -134,7 +134,7 @@ NODE_REMOVED = error(
     "To join again, move farm.toml away. Then run the line that "
     "`farmctl invite` or `farmctl node replace` prints on a node of the cluster. "
     "To stay out, run `farmctl node uninstall --purge`",
-    runbook="old-node-returns",
+    runbook="node-lost#an-old-node-returns",
     explains_all=True,
     events=("cluster.locked-out",),
 )
@@ -146,7 +146,7 @@ VOTERS_CHANGING = error(
     "voters-changing",
     _NOT_IN_FORCE,
     "If this lasts, see `farmctl status` on each node. Switch no node off until it has ended",
-    runbook="config-stuck",
+    runbook="config-stuck#a-change-is-stuck",
     nodes_in="away",
 )
 VOTERS_CHANGING_UNWRITTEN = VOTERS_CHANGING.variant(
@@ -197,7 +197,7 @@ TIEBREAKER_DOWN = error(
     "tiebreaker-down",
     "no tiebreaker: if the other node fails now, this one stops serving, too. {cause}",
     "Fix that. While both nodes run, you can also choose another store with `farmctl cluster tiebreaker`",
-    runbook="tiebreaker-down",
+    runbook="no-quorum#the-tiebreaker-is-down",
     action="third-vote",
 )
 TIEBREAKER_DOWN_ALONE = TIEBREAKER_DOWN.variant(
@@ -208,7 +208,7 @@ TIEBREAKER_MOVING = warning(
     "tiebreaker-moving",
     "the tiebreaker is still the old store {store}",
     "Keep that store running. The change comes into force when both nodes are in the cluster, and have it",
-    runbook="tiebreaker-down",
+    runbook="no-quorum#the-tiebreaker-is-down",
 )
 _UNCONFIRMED = "the tiebreaker is moving to another store, and the other node has not confirmed that"
 TIEBREAKER_MOVING_UNCONFIRMED = TIEBREAKER_MOVING.variant(
@@ -227,7 +227,7 @@ GATEWAY_UNREACHABLE = warning(
     "gateway-unreachable",
     _SILENT_GATEWAY + ": if the other node fails, {me} stops serving, too",
     "Check `gateway` in farm.toml against `ip route`, then the router and the cable of {me}",
-    runbook="tiebreaker-down",
+    runbook="no-quorum#the-tiebreaker-is-down",
 )
 GATEWAY_UNREACHABLE_ALONE = GATEWAY_UNREACHABLE.variant(
     severity=Severity.ERROR, text="{me} does not go on without the other node, because " + _SILENT_GATEWAY

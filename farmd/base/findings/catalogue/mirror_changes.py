@@ -25,13 +25,13 @@ STANDBY_KEEPS_LAYOUT = error(
     "standby-keeps-layout",
     "module {module} has no standby, because this node cannot mirror its new directories: {cause}",
     "Fix that here. farmd tries again by itself",
-    runbook="resync-stuck",
+    runbook="replicas-differ#a-resync-is-stuck",
 )
 IMAGE_NOT_GROWN = warning(
     "image-not-grown",
     "the image of module {module} has not grown to {size}: {cause}",
     "Fix that here. farmd tries again by itself",
-    runbook="disk-full",
+    runbook="disk#a-full-disk",
 )
 
 # ---- a node refuses ----
@@ -42,9 +42,9 @@ MIRROR_NOT_PRIMARY = refusal(
 CHANGE_NEEDS_ARBITER = refusal(
     "change-needs-arbiter",
     "mirror {mirror}",
-    "its arbiter does not answer, so it could not start again after the change",
+    "its tiebreaker does not answer, so it could not start again after the change",
     "See `farmctl status`, and bring the voters or the tiebreaker back",
-    runbook="tiebreaker-down",
+    runbook="no-quorum#the-tiebreaker-is-down",
 )
 
 DIRECTORY_IS_ANOTHER = refusal(

@@ -23,7 +23,7 @@ MIRROR_SILENT = error(
     "mirror-silent",
     "mirror {mirror} is silent, but may still run: {why}",
     _LOOK,
-    runbook="disk-failed",
+    runbook="disk#a-failed-disk",
     action="look",
     events=("mirror.process.hangs",),
 )
@@ -33,7 +33,7 @@ SPLIT_BRAIN = error(
     "mirror {mirror}: split brain, both replicas may have changes",
     "Choose the side to give up. Only if that side is primary, run `farmctl mirror demote {mirror}` there. "
     "Then run `farmctl mirror resync {mirror} --give-up` there",
-    runbook="split-brain",
+    runbook="no-primary#split-brain",
     events=("mirror.split-brain",),
 )
 MODULE_SPLIT_BRAIN = SPLIT_BRAIN.variant(  # `demote` is refused while the application runs.
@@ -46,7 +46,11 @@ MODULE_SPLIT_BRAIN = SPLIT_BRAIN.variant(  # `demote` is refused while the appli
 )
 
 NOT_IN_SYNC = warning(
-    "not-in-sync", "mirror {mirror} is not in sync{why:?: {why}}", _LOOK, runbook="resync-stuck", action="look"
+    "not-in-sync",
+    "mirror {mirror} is not in sync{why:?: {why}}",
+    _LOOK,
+    runbook="replicas-differ#a-resync-is-stuck",
+    action="look",
 )
 NOT_IN_SYNC_FOR_GOOD = NOT_IN_SYNC.variant(severity=Severity.ERROR)
 NO_PRIMARY = error(
@@ -66,7 +70,7 @@ MIRROR_TROUBLE = warning(
     "mirror-trouble",
     "mirror {mirror}: {trouble}{halted:?. It is not in sync: {halted}}",
     _LOOK,
-    runbook="disk-failed",
+    runbook="disk#a-failed-disk",
     action="look",
 )
 """Repeats what the agent has found. It takes the agent's code, if that sends one."""
@@ -81,7 +85,7 @@ MIRROR_DISK_FULL = error(
     "mirror-disk-full",
     "mirror {mirror}: its disk has no room left",
     "Make room on it",
-    runbook="disk-full",
+    runbook="disk#a-full-disk",
     events=("mirror.disk-full",),
 )
 MIRROR_IMAGE_FULL = error(
@@ -89,13 +93,13 @@ MIRROR_IMAGE_FULL = error(
     "mirror {mirror}: its image is full",
     "Delete what is not needed in {directory}. For a larger image, remove the module or the mirror, and add it again: "
     "its files stay",
-    runbook="disk-full",
+    runbook="disk#a-full-disk",
 )
 UNGUARDED_DIRECTORY = error(
     "unguarded-directory",
     "mirror {mirror}: {cause}",
     "Stop the programs that use it, then run `farmctl mirror cover`",
-    runbook="unguarded-writes",
+    runbook="replicas-differ#unguarded-writes",
 )
 LINK_LEAVES_MIRROR = warning(
     "link-leaves-mirror",
@@ -116,7 +120,7 @@ VOTER_UNREACHABLE = error(
     "Open that port in the firewalls between {me} and {peer}. If it is open, see `journalctl -u {unit}` on {peer}",
     logged_as="registers.failed",
     after_s=_VOTER_BOOTS_S,
-    runbook="tiebreaker-down",
+    runbook="no-quorum#the-tiebreaker-is-down",
 )
 VOTER_UNUSABLE = error(
     "voter-unusable",
@@ -124,19 +128,19 @@ VOTER_UNUSABLE = error(
     "Fix that: `journalctl -u {unit}` on {peer} says more. Switch no other node off until then",
     logged_as="registers.failed",
     after_s=_VOTER_BOOTS_S,
-    runbook="tiebreaker-down",
+    runbook="no-quorum#the-tiebreaker-is-down",
 )
 REGISTERS_DOWN = warning(
     "registers-down",
     "mirrors cannot ask this node who may serve: {cause}",
     "See `journalctl -u {unit}`",
-    runbook="tiebreaker-down",
+    runbook="no-quorum#the-tiebreaker-is-down",
 )
 REGISTERS_NOT_COPIED = warning(
     "registers-not-copied",
-    "the registers, which say who may serve each mirror, cannot be copied to a new voter or a new disk: {cause}",
+    "the primary records, which say who may serve each mirror, cannot be copied to a new voter or a new disk: {cause}",
     "Start the nodes that are off, and make sure that they all reach each other on TCP port {port}",
-    runbook="tiebreaker-down",
+    runbook="no-quorum#the-tiebreaker-is-down",
 )
 VOTER_IS_NEW = warning(
     "voter-is-new",

@@ -22,7 +22,7 @@ MODULE_NOT_APPLIED = refusal(
     "module {module}",
     "it is not in force: other nodes have a different version of it",
     "Run `farmctl apply` first",
-    runbook="config-stuck",
+    runbook="config-stuck#a-change-is-stuck",
 )
 NOT_A_MIRROR_MODULE = refusal(
     "not-a-mirror-module",
@@ -137,7 +137,7 @@ MIRROR_PORT_CLOSED = refusal(
     "TCP {ports:,}",
     "this node cannot reach it, and the mirror needs it",
     "Open the port between the cluster's nodes, there and in this node's firewall; nothing was changed",
-    runbook="resync-stuck",
+    runbook="replicas-differ#a-resync-is-stuck",
 )
 NOT_A_STANDBY = refusal(
     "not-a-standby",
@@ -160,7 +160,7 @@ MIRROR_TIMED_OUT = refusal(
     "mirror {mirror}",
     "{cause}",
     "Try again; if this persists, see `journalctl -u farm-mirror@{mirror}`",
-    runbook="disk-failed",
+    runbook="disk#a-failed-disk",
     raises=TimedOut,
 )
 MIRROR_NOT_READY = MIRROR_TIMED_OUT.variant(

@@ -34,7 +34,7 @@ MODULE_NOT_IN_FORCE = warning(
     "module-not-in-force",
     "module {module} is not in force: " + NOT_IN_FORCE,
     "Run `farmctl apply` on this node, or change it in the same way on the others",
-    runbook="config-stuck",
+    runbook="config-stuck#a-change-is-stuck",
 )
 MODULE_NOT_SERVING = warning(
     "module-not-serving",
@@ -207,5 +207,5 @@ RESTART_AFTER_UPDATE = warning(
     "restart-after-update",
     "still runs {program} as it was before an update",
     "Run `farmctl module restart {module}`: its clients wait for some seconds",
-    runbook="update-application",
+    runbook="change-database",
 )

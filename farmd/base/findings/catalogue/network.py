@@ -10,7 +10,7 @@ VIP_CLAIMED = error(
     "vip-claimed",
     "another host has {address}, too, and takes clients: {mac}",
     _FIND_IT,
-    runbook="some-clients-fail",
+    runbook="clients-fail#some-clients-fail",
     events=("vip.claimed",),
 )
 VIP_CLAIMED_AT_SPARE_MAC = VIP_CLAIMED.variant(
@@ -28,13 +28,13 @@ DUPLICATE_MAC = error(
     "duplicate-mac",
     "{nodes} have the same MAC address {mac}, so some clients get no answer",
     "Give each of them a MAC address of its own: a cloned machine may keep the original's",
-    runbook="some-clients-fail",
+    runbook="clients-fail#some-clients-fail",
 )
 VIRTUAL_MAC_TAKEN = error(
     "virtual-mac-taken",
     "{host} sends from the cluster's virtual MAC: switches bring clients' packets there, not to the nodes",
     "Find its port in the switch's table by {mac}, and give it a MAC address of its own",
-    runbook="vip-silent",
+    runbook="clients-fail#the-vip-is-silent",
     events=("virtual-mac.abused",),
 )
 VIRTUAL_MAC_MOVED = VIRTUAL_MAC_TAKEN.variant(
@@ -50,7 +50,7 @@ VIRTUAL_MAC_UNHEARD = error(
     "another host has sent from that address, or the switch does not flood",
     'If a change of farm.toml began this, run `farmctl rollback`. Otherwise write virtual_mac = "{other_mac}" below '
     '[farm], or delivery = "directed" if the switch does not flood, then run `farmctl apply`',
-    runbook="vip-silent",
+    runbook="clients-fail#the-vip-is-silent",
     events=("virtual-mac.lost",),
 )
 FORWARDED_FRAMES_DROPPED = error(
@@ -60,13 +60,13 @@ FORWARDED_FRAMES_DROPPED = error(
     "With fewer than eight service interfaces, nodes send only under their own addresses. Otherwise allow source "
     "MAC addresses that begin with {prefix} at every node's port. VMware: accept forged transmits. Hyper-V: enable MAC "
     "address spoofing. Elsewhere: see port security and MAC filters",
-    runbook="some-clients-fail",
+    runbook="clients-fail#some-clients-fail",
 )
 
 # ---- this server ----
 
 HOST_ISOLATED = error("host-isolated", "{cause}", "{remedy}", runbook="node-unhealthy")
-HOST_CANNOT_ANSWER = error("host-cannot-answer", "{cause}", "{remedy}", runbook="some-clients-fail")
+HOST_CANNOT_ANSWER = error("host-cannot-answer", "{cause}", "{remedy}", runbook="clients-fail#some-clients-fail")
 HOST_SETUP_FAILED = error("host-setup-failed", "{subject}: {cause}", "{remedy}", runbook="node-unhealthy")
 INTERFACE_IN_BRIDGE = error(
     "interface-in-bridge",
@@ -78,8 +78,8 @@ INTERFACE_IN_BRIDGE = error(
 NO_KERNEL_FENCE = warning(
     "no-kernel-fence",
     "no fence in the kernel: if this node hangs, its database may go on answering ({cause})",
-    "Have the balancer end its connections to a node that is down: see `farmctl help load-balancer`",
-    runbook="load-balancer",
+    "Have the balancer end its connections to a node that is down: see `farmctl help rented-servers`",
+    runbook="rented-servers#behind-a-load-balancer",
 )
 METRICS_UNAVAILABLE = warning(
     "metrics-unavailable",
@@ -103,13 +103,13 @@ STATE_DISK_READ_ONLY = warning(
     "state-disk-read-only",
     "{folder} is read-only: events and changes may get lost",
     "See `findmnt` and `dmesg`: the kernel makes a file system read-only after errors of its disk",
-    runbook="disk-failed",
+    runbook="disk#a-failed-disk",
 )
 STATE_DISK_FULL = warning(
     "state-disk-full",
     "the disk of {folder} is full ({left_mb} MB left): events and changes may get lost",
     "Make room: `df` and `du` say where it went",
-    runbook="disk-full",
+    runbook="disk#a-full-disk",
 )
 
 # ---- the engine ----

@@ -22,7 +22,7 @@ ROUTE_UNCONFIRMED = error(
     "route-unconfirmed",
     "module {module} runs on {me}, but its clients may be routed elsewhere: {cause}",
     "Fix that; farmd goes on trying, and leaves the module here. If only this node has the fault, drain it",
-    runbook="provider-ip",
+    runbook="rented-servers#a-providers-floating-ip",
     logged_as="module.route_unconfirmed",
     after_s=5.0,
 )
@@ -30,7 +30,7 @@ AGENT_UNFIT = error(
     "ocf-standby-unfit",
     "module {module} could not fail over to {standby}: {cause}",
     "Fix that on {standby}; farmd tries again by itself",
-    runbook="provider-ip",
+    runbook="rented-servers#a-providers-floating-ip",
     logged_as="module.agent_unfit",
     after_s=5.0,
     nodes_in="standby",
@@ -40,6 +40,6 @@ ROUTE_UNTRIED = warning(
     "route-untried",
     "no failover of module {module} has shown yet that agent {agent} may route the VIP to {me}",
     "Test a failover to {me}: run `farmctl drain` on the module's owner, and afterwards `farmctl undrain`",
-    runbook="provider-ip",
+    runbook="rented-servers#a-providers-floating-ip",
     after_s=5.0,
 )

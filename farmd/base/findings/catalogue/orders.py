@@ -12,7 +12,7 @@ NO_SUCH_CHANGE = refusal(
     "{change}",
     "no change of this name can be ordered here",
     "Begin at the page of the node or the module",
-    runbook="changes",
+    runbook="change-config#read-the-plan-and-agree-to-it",
     raises=NotFound,
 )
 ORDER_INCOMPLETE = VALUE_MISSING.variant(

@@ -9,7 +9,7 @@ NAME_CLAIM_MISSING = refusal(
     "login",
     "the provider tells no {claim}, neither in the ID token nor at UserInfo",
     "Let the provider release that claim, or use another `claim` in {file}",
-    runbook="console",
+    runbook="watch#the-console",
     raises=NotPermitted,
 )
 EMAIL_NOT_VERIFIED = NAME_CLAIM_MISSING.variant(
@@ -24,7 +24,7 @@ ACCOUNT_OF_ANOTHER = refusal(
     "user {name}",
     "the account belongs to another person at the provider",
     "If it is yours now, an administrator runs `farmctl user remove {name}` and adds it again",
-    runbook="console",
+    runbook="watch#the-console",
     raises=NotPermitted,
 )
 OWNERS_UNREADABLE = refusal(
@@ -32,7 +32,7 @@ OWNERS_UNREADABLE = refusal(
     "{file}",
     "it cannot be read ({cause})",
     "Sign in with a password, or remove that file: the other nodes have its content",
-    runbook="console",
+    runbook="watch#the-console",
     raises=BadRequest,
 )
 ID_TOKEN_UNREADABLE = refusal(
@@ -40,7 +40,7 @@ ID_TOKEN_UNREADABLE = refusal(
     "login",
     "the provider's ID token cannot be read ({cause})",
     "See `issuer` in {file}",
-    runbook="console",
+    runbook="watch#the-console",
     raises=NotPermitted,
 )
 ID_TOKEN_OF_OTHER_LOGIN = ID_TOKEN_UNREADABLE.variant(
@@ -51,7 +51,7 @@ PROVIDER_UNREACHABLE = refusal(
     "{host}",
     "it does not answer as a provider does: {cause}",
     "Try again",
-    runbook="console",
+    runbook="watch#the-console",
     raises=PeerError,
 )
 PROVIDER_OF_OTHER_ISSUER = PROVIDER_UNREACHABLE.variant(
@@ -62,7 +62,7 @@ PROVIDER_REFUSES = refusal(
     "{host}",
     "it says {status}{said:? {said}}",
     "Sign in again; see {file}",
-    runbook="console",
+    runbook="watch#the-console",
     raises=FarmError,
 )
 PROVIDER_DENIES_LOGIN = PROVIDER_REFUSES.variant(

@@ -20,14 +20,14 @@ WRONG_SOURCE = error(
     "{server} answers clients of {vip} on {protocol} port {port} from another address, so they drop the answers",
     "Let the service listen on the VIP by name, instead of on all addresses. For unbound, set `interface: {vip}` or "
     "`interface-automatic: yes`. If it does so already, look for a source NAT rule",
-    runbook="some-clients-fail",
+    runbook="clients-fail#some-clients-fail",
     logged_as="port.closed",
 )
 ROUTER_UNREACHABLE = error(
     "router-unreachable",
     "the IPv{version} router does not answer {server}, though other nodes reach theirs",
     "On {server}, compare `ip -{version} route show default table all` with the other nodes, and check its switch port",
-    runbook="some-clients-fail",
+    runbook="clients-fail#some-clients-fail",
     logged_as="host.trouble",
 )
 UDP_UNPROBED = warning(
@@ -46,7 +46,7 @@ FLOATING_SERVICE_ENDED = error(
     "{server} has the VIPs of module {module}, but nothing listens there any more on port {ports:,}",
     "Start the service, and give the module a `[[check]]` for it, so that the VIPs move when it fails. If the service "
     "is gone for good, run `systemctl restart farmd` on each node: it then forgets the ports",
-    runbook="vip-silent",
+    runbook="clients-fail#the-vip-is-silent",
     logged_as="port.closed",
     after_s=8.0,
 )
@@ -65,7 +65,7 @@ NETWORK_SPLIT = error(
     "{peer} and {other} do not reach each other on {interface}, which has VIPs, so clients may reach only one",
     "Check their switch ports and VLAN, and the links between the switches. farmd cannot tell which node is cut off: "
     "`farmctl drain NODE` moves the clients away from one",
-    runbook="some-clients-fail",
+    runbook="clients-fail#some-clients-fail",
     logged_as="host.trouble",
     after_s=8.0,
 )
@@ -75,7 +75,7 @@ PACKETS_LOST = warning(
     "{server} loses packets on {interface}: about {percent}% of its probes get no answer",
     "Check its cable and switch port, and `ip -s link show {interface}`. `farmctl drain {server}` moves its clients "
     "away meanwhile",
-    runbook="some-clients-fail",
+    runbook="clients-fail#some-clients-fail",
     logged_as="host.trouble",
     varying=("percent",),
 )
@@ -89,7 +89,7 @@ LARGE_FRAMES_LOST = error(
     "long answers hang there",
     "Give the switch port, VLAN or tunnel of {peer} an MTU of {size}, or lower the MTU of {interface} to what they "
     "carry. Meanwhile its clients go to another node if one can take them",
-    runbook="some-clients-fail",
+    runbook="clients-fail#some-clients-fail",
     logged_as="host.trouble",
 )
 LARGE_FRAMES_LOST_BETWEEN = LARGE_FRAMES_LOST.variant(
@@ -103,6 +103,6 @@ LARGE_PACKETS_LOST = error(
     "full-size TCP segments get lost between {peer}, while small ones pass",
     "A link between them has a smaller MTU, and no ICMP message says so. Raise that MTU, let ICMP through, or lower "
     "the MTU of the nodes' interfaces or routes",
-    runbook="some-clients-fail",
+    runbook="clients-fail#some-clients-fail",
     logged_as="node.unasked",
 )

@@ -18,7 +18,7 @@ ONLY_STALE_REPLICA = error(
     "no-current-replica",
     "{module} has no primary: the replica on {holders} is stale, and {absent} has newer data",
     _START_OR_RECOVER,
-    runbook="stale-replica",
+    runbook="no-primary#a-stale-replica",
 )
 ONLY_HALF_SYNCED_REPLICA = ONLY_STALE_REPLICA.variant(
     text="{module} has no primary: {absent} was lost before it had resynced the replica on {holders}"
@@ -28,7 +28,7 @@ ONLY_NEW_REPLICA = ONLY_STALE_REPLICA.variant(
 )
 ONLY_RESTORED_REPLICA = ONLY_STALE_REPLICA.variant(
     text="{module} has no primary: {holders} was restored to an earlier moment, and {absent} is away",
-    runbook="restored-snapshot",
+    runbook="no-primary#a-node-was-restored-from-a-snapshot",
 )
 ONLY_UNCONFIRMED_REPLICA = ONLY_RESTORED_REPLICA.variant(
     text="{module} has no primary: {holders} has booted, and only {absent} can confirm that its replica is current"
@@ -64,7 +64,7 @@ REPLICA_NOT_CHOSEN = refusal(
     "only you can say whose files count",
     "Look at them, and run `farmctl recover` with {options}."
     "{may_restore:? To use a backup instead, add `--restore {module}`}",
-    runbook="recover",
+    runbook="no-primary#recover-from-an-outage",
 )
 
 # ---- what must be mended first ----
@@ -74,7 +74,7 @@ MISSING_NODE_RUNS = refusal(
     "{node}",
     "it sends no heartbeats, but it is not off: it answers on another port",
     "Run `farmctl status` there. Fix the network or undrain it, or else switch it off",
-    runbook="recover",
+    runbook="no-primary#recover-from-an-outage",
 )
 NODE_NOT_ASKED = MISSING_NODE_RUNS.variant(
     text="it is on, but does not say what it has",
@@ -114,7 +114,7 @@ STILL_DOWN = refusal(
     "recover",
     "nobody serves {services}{cause:?: {cause}}",
     "{remedy}{modules:?. If its files are damaged, run `farmctl recover --restore MODULE`}",
-    runbook="recover",
+    runbook="no-primary#recover-from-an-outage",
     raises=TimedOut,
 )
 RECOVERY_STUCK = STILL_DOWN.variant(
@@ -129,7 +129,7 @@ NOTHING_TO_RECOVER = refusal(
     "this node takes no part in a cluster",
     "Run it on a node that does. After `node leave`, run `farmctl undrain NODE`. If all nodes are lost, first run "
     "`farmctl cluster restore FILE`. For a standalone mirror, use `farmctl node promote`",
-    runbook="recover",
+    runbook="no-primary#recover-from-an-outage",
 )
 RESTORE_OF_SERVED_MODULE = NOTHING_TO_RECOVER.variant(
     about="--restore {module}",

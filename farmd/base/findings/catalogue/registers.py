@@ -6,11 +6,11 @@ from farmd.base.findings.finding import refusal
 
 NO_MAJORITY_ANSWERS = refusal(
     "register-unreachable",
-    "the register",
+    "the primary record",
     "no majority answers ({cause})",
     "Start the nodes that are off, and make sure that these TCP ports are open between all nodes. "
     "If most voters are lost for good, run `farmctl recover`",
-    runbook="tiebreaker-down",
+    runbook="no-quorum#the-tiebreaker-is-down",
     raises=PeerError,
 )
 WITNESS_SILENT = NO_MAJORITY_ANSWERS.variant(
@@ -28,12 +28,17 @@ STORE_SILENT = NO_MAJORITY_ANSWERS.variant(
 REGISTER_CONTENDED = refusal(
     "register-contended",
     "the voters",
-    "somebody else changed the register at the same time",
+    "somebody else changed the primary record at the same time",
     "Try it again",
     raises=PeerError,
 )
 VOTE_FAILED = refusal(
-    "vote-failed", "the register", "{cause}", "Fix that, then try again", runbook="tiebreaker-down", raises=FarmError
+    "vote-failed",
+    "the primary record",
+    "{cause}",
+    "Fix that, then try again",
+    runbook="no-quorum#the-tiebreaker-is-down",
+    raises=FarmError,
 )
 VOTER_DISK_FAILED = VOTE_FAILED.variant(remedy="Repair that disk")
 CREDENTIALS_MALFORMED = refusal(

@@ -31,7 +31,7 @@ ACTIVITY_LOG_UNWRITABLE = refusal(
     "{what}",
     "the activity log cannot be written",
     SEE_LOG,
-    runbook="disk-failed",
+    runbook="disk#a-failed-disk",
     raises=KernelError,
 )
 ACTIVITY_LOG_SILENT = ACTIVITY_LOG_UNWRITABLE.variant(about="the activity log", text="it does not answer")
@@ -48,11 +48,11 @@ RECORD_DAMAGED = refusal(
     "{path}",
     "the node's record is damaged ({cause})",
     "{remedy}",
-    runbook="disk-failed",
+    runbook="disk#a-failed-disk",
     raises=FarmError,
 )
 UNWRITABLE_BESIDE_PRIMARY = refusal(
-    "promotion-unwritable", "promote", "node {other} is primary", "{repair}", runbook="disk-failed"
+    "promotion-unwritable", "promote", "node {other} is primary", "{repair}", runbook="disk#a-failed-disk"
 )
 PROMOTION_UNWRITABLE = UNWRITABLE_BESIDE_PRIMARY.variant(
     about="{directory}", text="{cause}", remedy="{repair}. Or promote the other node, unless it is primary"
@@ -65,7 +65,7 @@ SNAPSHOT_GONE = refusal(
     "promote",
     "{cause}",
     "Start the other node, and let the resync end",
-    runbook="stale-replica",
+    runbook="no-primary#a-stale-replica",
     raises=FarmError,
 )
 SNAPSHOT_UNREADABLE = SNAPSHOT_GONE.variant(

@@ -35,7 +35,7 @@ LOG_SAYS_EVERYTHING = refusal(
     "the activity log",
     "it says that anything may differ",
     "farmd will compare everything",
-    runbook="resync-stuck",
+    runbook="replicas-differ#a-resync-is-stuck",
     raises=MustCompareAll,
 )
 TARGET_LOG_SAYS_EVERYTHING = LOG_SAYS_EVERYTHING.variant(about="the target's log")
@@ -67,7 +67,7 @@ PEER_SENT_NONSENSE = refusal(
     "the peer",
     "it sent {what} that cannot be read ({cause})",
     "Make sure that both run the same farmd",
-    runbook="resync-stuck",
+    runbook="replicas-differ#a-resync-is-stuck",
     raises=PeerError,
 )
 FRAME_TOO_LARGE = PEER_SENT_NONSENSE.variant(text="it sent a frame that is too large")
@@ -94,7 +94,7 @@ SOURCE_UNREADABLE = refusal(
     "Do not remove them: the other node may have the only good replica, and `status` there names its path. "
     "If they have not changed since the replicas were in sync, copy them from there over those on the "
     "primary. Then run `farmctl mirror resync {mirror}` and `switchover` on the primary. Nothing is lost that way",
-    runbook="disk-failed",
+    runbook="disk#a-failed-disk",
     raises=SourceUnreadable,
 )
 LOG_RESYNC_CANNOT_READ = RESYNC_INCOMPLETE.variant(
@@ -120,14 +120,14 @@ OWN_FILES_IN_THE_WAY = warning(
     "own-files-in-the-way",
     "no resync begins, because node {number} has files of its own in {path}, and cannot set them aside: {cause}",
     "Fix that there. If you have saved them or do not need them, run `farmctl mirror resync {mirror} --give-up` there",
-    runbook="resync-stuck",
+    runbook="replicas-differ#a-resync-is-stuck",
 )
 UNDO_LOG_UNUSABLE = warning(
     "resync-waits-for-undo-log",
     "the resync waits, because node {number} cannot keep its last consistent state in {place}: {cause}",
     "Fix that there: the resync then goes on by itself. If you cannot, run `farmctl mirror resync {mirror} --give-up` "
     "there: until the resync ends, only the primary then has a consistent replica",
-    runbook="disk-full",
+    runbook="disk#a-full-disk",
 )
 UNDO_LOG_LACKS_ROOM = UNDO_LOG_UNUSABLE.variant(
     text="the resync waits, because node {number} has no room for it beside its last consistent state ({cause}). The "

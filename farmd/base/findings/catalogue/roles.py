@@ -6,18 +6,18 @@ from farmd.base.findings.finding import refusal
 ARBITER_IS_NEW = refusal(
     "arbiter-disagrees",
     "promote",
-    "the arbiter knows nothing of this mirror yet, as after a change of the store",
+    "the tiebreaker knows nothing of this mirror yet, as after a change of the store",
     "Promote the node that was primary last. Only if that is this node, or {peer} is lost for good, promote this node",
-    runbook="stale-replica",
+    runbook="no-primary#a-stale-replica",
 )
 ARBITER_IS_BEHIND = ARBITER_IS_NEW.variant(
-    text="this replica has generation {generation}, the arbiter only knows {registered}: "
-    "its register was restored from "
+    text="this replica has generation {generation}, the tiebreaker only knows {registered}: "
+    "its primary record was restored from "
     "an older state, or belongs to another mirror",
     remedy="Find out why. Only if this replica is the right one, promote this node",
 )
 ARBITER_REMEMBERS = ARBITER_IS_NEW.variant(
-    text="both replicas are new or were given up, but the arbiter remembers generation {registered}",
+    text="both replicas are new or were given up, but the tiebreaker remembers generation {registered}",
     remedy="To keep all of this node's files, and overwrite those of {peer}, promote this node",
 )
 REPLICA_STALE = refusal(
@@ -26,14 +26,14 @@ REPLICA_STALE = refusal(
     "this replica is stale: it has generation {generation}, the mirror's data is at {registered}, begun by node "
     "{holder}. Whatever was acknowledged since {generation} would be lost",
     "{remedy}",
-    runbook="stale-replica",
+    runbook="no-primary#a-stale-replica",
 )
 REPLICA_RESTORED = refusal(
     "replica-restored",
     "promote",
     "this replica was restored to an earlier moment. What {peer} has stored since then would be lost",
     "{remedy}. {back}",
-    runbook="restored-snapshot",
+    runbook="no-primary#a-node-was-restored-from-a-snapshot",
 )
 REPLICA_OLDER_THAN_REGISTER = REPLICA_RESTORED.variant(
     text="this replica was restored to an earlier moment: the primary record remembers later writes",
@@ -47,14 +47,14 @@ REPLICA_UNCONFIRMED = refusal(
     "was restored from a snapshot",
     "Start {peer}: the module then starts by itself. Only if it stays down, run `farmctl recover`, or promote this "
     "node",
-    runbook="restored-snapshot",
+    runbook="no-primary#a-node-was-restored-from-a-snapshot",
 )
 BLANK_PEER_MAY_HAVE_SERVED = refusal(
     "peer-may-have-served",
     "promote",
     "{peer} was set up from scratch or gave up its replica, and may have served without this node before that",
     "{remedy}",
-    runbook="stale-replica",
+    runbook="no-primary#a-stale-replica",
 )
 PEER_MAY_HAVE_SERVED = BLANK_PEER_MAY_HAVE_SERVED.variant(
     text="{peer} may have served without this node, and has not been heard since. What it acknowledged then would be "
@@ -67,7 +67,7 @@ REPLICA_HALF_SYNCED = refusal(
     "promote",
     "this replica is half-synced: {why}, so its files may be a mixture of old and new{kept}",
     "{remedy}",
-    runbook="stale-replica",
+    runbook="no-primary#a-stale-replica",
 )
 PEER_HALF_SYNCED = REPLICA_HALF_SYNCED.variant(
     text="the replica of {peer} is half-synced, so its files may be a mixture of old and new",
@@ -82,14 +82,14 @@ REPLICA_DIFFERS = refusal(
     "`farmctl mirror resync {mirror}` there. Only if this replica is the right one, or {peer} is lost for good, "
     "promote "
     "this node",
-    runbook="replicas-differ",
+    runbook="replicas-differ#files-differ",
 )
 PEER_HAS_UNMIRRORED_WRITES = refusal(
     "peer-has-unmirrored-writes",
     "promote",
     "{cause}. All that they wrote on {peer} would be lost, such as a database's commits",
     "{remedy}. Only if you give up those writes, promote this node",
-    runbook="unguarded-writes",
+    runbook="replicas-differ#unguarded-writes",
 )
 BOTH_REPLICAS_NEW = refusal(
     "replica-is-new",
@@ -132,13 +132,17 @@ PEER_STAYS_PRIMARY = PEER_MAY_BE_PRIMARY.variant(
     remedy="Demote {peer} first. Only if both nodes are to take writes, promote this node",
 )
 PROMOTION_DISK_HANGS = refusal(
-    "promotion-disk-hangs", "promote", "this node's disk hangs", "See `dmesg`, and {repair}.", runbook="disk-failed"
+    "promotion-disk-hangs",
+    "promote",
+    "this node's disk hangs",
+    "See `dmesg`, and {repair}.",
+    runbook="disk#a-failed-disk",
 )
 SUCCESSOR_AWAITS_ARBITER = refusal(
     "switchover-unfinished",
     "promote",
-    "{peer} was told to take over, and waits for the arbiter",
-    "Make sure that the arbiter answers: until then neither node can be promoted.",
+    "{peer} was told to take over, and waits for the tiebreaker",
+    "Make sure that the tiebreaker answers: until then neither node can be promoted.",
     runbook="no-primary",
 )
 SUCCESSOR_SILENT = SUCCESSOR_AWAITS_ARBITER.variant(
@@ -157,7 +161,7 @@ REPLICAS_DIVERGED = refusal(
     "split brain: this node has {history}; {peer} has {peer_history}",
     "Choose the side to give up. Demote it if it is primary, then run `farmctl mirror resync {mirror} --give-up` "
     "there: its changes are lost.",
-    runbook="split-brain",
+    runbook="no-primary#split-brain",
 )
 MODULE_REPLICAS_DIVERGED = REPLICAS_DIVERGED.variant(remedy="`farmctl status` names the steps for its module.")
 WRONG_ROLE = refusal("wrong-mirror-role", "{command}", "this node is {role}", "{remedy}")

@@ -63,7 +63,7 @@ ROLL_NEEDS_ALL_NODES = refusal(
     "roll-needs-all-nodes",
     "module {module}",
     "it runs on one node at a time, so no other node would have its clients meanwhile",
-    "See `farmctl help update-application`",
+    "See `farmctl help change-database`",
 )
 CANARY_FAILED = refusal(
     "canary-failed",

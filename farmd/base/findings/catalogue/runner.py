@@ -13,7 +13,7 @@ OPERATION_UNDER_WAY = warning(
     "operation-under-way",
     "the {what} by {by} is under way{turn:?, at }{turn}",
     "Wait. `farmctl {command} --attach` shows its progress",
-    runbook="operations",
+    runbook="operations#planned-operations",
 )
 DRAINED_BY_OPERATION = NODE_DRAINED.variant(remedy=OPERATION_UNDER_WAY.remedy, action="")
 STEP_OF_OPERATION = ROLL_UNDER_WAY.variant(
@@ -25,33 +25,33 @@ OPERATION_WAITS = warning(
     "operation-waits",
     "the {what} by {by} waits in line{behind:? behind the }{behind}",
     "It begins by itself. `farmctl {command} --abort` takes it out of the line",
-    runbook="operations",
+    runbook="operations#planned-operations",
 )
 OPERATION_LOST_PLACE = refusal(
     "operation-lost-place",
     "the {what}",
     "it has lost its place in the line, because {node} was away or could not reach the other nodes",
     "Nothing was changed. Run the command again",
-    runbook="operations",
+    runbook="operations#planned-operations",
 )
 OPERATION_OVERDUE = warning(
     "operation-overdue",
     "the {what} by {by} is overdue in its step `{step}`{turn:? at }{turn}",
     "`farmctl {command} --attach` shows what it waits for, and `farmctl {command} --abort` ends it",
-    runbook="operations",
+    runbook="operations#planned-operations",
     logged_as="operation.overdue",
 )
 OPERATION_STOPPED = warning(
     "operation-stopped",
     "the {what} by {by} has stopped{turn:? at }{turn}: {cause}",
     "Fix the cause, and run `farmctl {command} --resume`. `farmctl {command} --abort` gives it up",
-    runbook="operations",
+    runbook="operations#planned-operations",
     logged_as="operation.stopped",
 )
 OPERATION_RUNS = ROLL_BUSY.variant(
     about="the cluster",
     remedy="Try again when it has ended. `farmctl {command} --attach` follows it, and `--abort` ends it",
-    runbook="operations",
+    runbook="operations#planned-operations",
 )
 OPERATION_DIED = refusal(
     "operation-died",
@@ -59,7 +59,7 @@ OPERATION_DIED = refusal(
     "it has ended on {node} without a result",
     "See `farmctl status`. `farmctl {command} --resume` goes on with what is half done",
     raises=FarmError,
-    runbook="operations",
+    runbook="operations#planned-operations",
 )
 OPERATION_ENDED = refusal(
     "operation-ended", "the {what}", "it has ended: {cause}", "See `farmctl status`", raises=FarmError
@@ -69,7 +69,7 @@ OPERATION_TAKEN_OVER = refusal(
     "the {what}",
     "it was resumed or ended elsewhere",
     "Follow it with `farmctl {command} --attach`",
-    runbook="operations",
+    runbook="operations#planned-operations",
 )
 NO_OPERATION = refusal(
     "no-operation",
@@ -83,7 +83,7 @@ OPERATION_UNCLEAR = refusal(
     "the operation",
     "several are open: {whats:,}",
     "Name the one that you mean, and add the option to one of {commands:,}",
-    runbook="operations",
+    runbook="operations#planned-operations",
 )
 BAD_OPERATION = refusal(
     "bad-operation", "the operation", "{cause}", "Compare the request with the manual's page", raises=BadRequest

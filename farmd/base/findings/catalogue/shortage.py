@@ -9,7 +9,7 @@ NODE_RUN_OUT = error(
     "node-run-out",
     "this node has run out of {lacking}, so farmd can neither restart an application there nor take one over",
     "End the program that has taken them, or raise the limit. The node then comes back by itself",
-    runbook="out-of-resources",
+    runbook="node-unhealthy#out-of-processes-descriptors-or-memory",
     logged_as="node.run_out",
     varying=("lacking",),
 )

@@ -13,7 +13,7 @@ NEW_STANDBY_PLANNED = warning(
     "new-standby-planned",
     "{module} gets a new standby on {spare} in {wait}, unless {standby} returns",
     f"Bring {{standby}} back, or wait. To begin now, run {_BY_HAND}",
-    runbook="spare",
+    runbook="change-database#keep-a-spare",
     logged_as="standby.planned",
     varying=("wait",),
 )
@@ -21,7 +21,7 @@ NEW_STANDBY_HELD = warning(
     "new-standby-held",
     "{module} gets no new standby by itself, because `heal_after` is off",
     f"Bring {{standby}} back, or run {_BY_HAND}",
-    runbook="spare",
+    runbook="change-database#keep-a-spare",
     logged_as="standby.held",
 )
 HELD_BY_DRAIN = NEW_STANDBY_HELD.variant(
@@ -51,7 +51,7 @@ NO_SPARE = warning(
     "no-spare",
     "{module} can get no new standby, because no other node is there",
     "Bring {standby} back, or add a server that has the application: `farmctl invite`. farmd then uses it by itself",
-    runbook="spare",
+    runbook="change-database#keep-a-spare",
     logged_as="standby.no_spare",
 )
 SPARE_UNFIT = NO_SPARE.variant(
@@ -62,7 +62,7 @@ NEW_STANDBY_FAILED = error(
     "new-standby-failed",
     "{module} has not got a working standby on {node}: {cause}",
     "{wait:?farmd tries again in {wait}, on {spare}. }`farmctl module change {module} --attach` shows the last attempt",
-    runbook="spare",
+    runbook="change-database#keep-a-spare",
     varying=("cause", "wait", "spare"),
 )
 
@@ -72,7 +72,7 @@ FOLDER_NAMES_OTHER_NODES = warning(
     "folder-names-other-nodes",
     "{module} stays on {present}, although the folder names {named}",
     "Write those into the folder. `farmctl module change {module} --with NODE` moves a standby",
-    runbook="spare",
+    runbook="change-database#keep-a-spare",
 )
 ONLY_STANDBY_DIFFERS = ONLY_MEMBERS_DIFFER.variant(
     text="it differs only in the standby of a module, and a rollback leaves that where it is",
@@ -86,7 +86,7 @@ NEW_STANDBY_NOT_DUE = refusal(
     "module {module}",
     "it needs no new standby now, or {me} is not its primary",
     "To move its standby, run `farmctl module change {module} --with NODE` on its primary",
-    runbook="spare",
+    runbook="change-database#keep-a-spare",
 )
 COPY_STALLED = refusal(
     "new-standby-not-in-sync",
@@ -94,7 +94,7 @@ COPY_STALLED = refusal(
     "the copy does not advance: {cause}",
     "See `farmctl --node {node} status {module}`",
     raises=FarmError,
-    runbook="resync-stuck",
+    runbook="replicas-differ#a-resync-is-stuck",
 )
 DRILL_NOT_PASSED = refusal(
     "new-standby-not-proven",

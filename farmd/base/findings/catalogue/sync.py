@@ -4,7 +4,7 @@
 from farmd.base.errors import BadRequest, FarmError, NotFound, PeerError
 from farmd.base.findings.finding import Severity, error, refusal, warning
 
-_PAGE = "files-differ"
+_PAGE = "files-differ#shared-files"
 _NO_CLIENTS = "so it gets no clients that another node can serve"
 _NOTHING = "No node has switched"
 
@@ -130,7 +130,7 @@ SYNC_INVALID = refusal(
 SYNC_LACKS_CERTIFICATE = SYNC_INVALID.variant(
     remedy=_NOTHING + ". If {me} lacks a certificate that certbot got on another node, run "
     "`farmctl cluster certbot -d NAME "
-    '--keep` on that one, and publish again. See "A site that has a certificate" in `farmctl help https-website`',
+    '--keep` on that one, and publish again. See "A site that has a certificate" in `farmctl help website`',
 )
 SYNC_EXCLUSION_LOST = refusal(
     "sync-exclusion-lost",

@@ -10,7 +10,7 @@ _START = (
 )
 _WHO_SERVES = (
     "{able:?; clients are served by {able}}"
-    "{is_refused:?, and no other node can serve all of group {group}: some new clients are refused}"
+    "{is_refused:?, and no other node can serve all of service {group}: some new clients are refused}"
 )
 _OWN_GROUPS = (
     "{is_mixed:?; or give each service a group of its own in farm.toml, so that each goes to nodes that have it}"
@@ -26,7 +26,7 @@ NO_LISTENER = error(
 NO_LISTENER_ANYWHERE = NO_LISTENER.variant(
     text="nothing listens on {rules} on {serving} since {since} UTC: new clients are refused",
     remedy=_START,
-    runbook="vip-silent",
+    runbook="clients-fail#the-vip-is-silent",
 )
 NO_LISTENER_YET = NO_LISTENER.variant(text="nothing on {me} listens on {rules}", remedy=_START)
 
@@ -34,13 +34,13 @@ NETWORK_CUT_OFF = error(
     "node-cut-off",
     "clients of {group} cannot reach {peer}: no host answers it on {interfaces:,}, where another node gets answers",
     "Check the switch port of {peer}, and its VLAN. Clients go to another node if one can take them",
-    runbook="some-clients-fail",
+    runbook="clients-fail#some-clients-fail",
     logged_as="host.trouble",
     varying=("interfaces",),
 )
 PEER_CANNOT_SERVE = error(
     "peer-cannot-serve",
-    "{peer} cannot serve new clients of group {group}: {why}" + _WHO_SERVES,
+    "{peer} cannot serve new clients of service {group}: {why}" + _WHO_SERVES,
     "See `farmctl status` on {peer}"
     "{is_unwell:?. If it is stopped there, run `farmctl --node {peer} module start {group}`}" + _OWN_GROUPS,
     runbook="module-restarts",
@@ -48,7 +48,7 @@ PEER_CANNOT_SERVE = error(
 PEER_SERVES_UNWELL = PEER_CANNOT_SERVE.variant(
     text="a check of module {group} fails on {peer}, too", remedy="See `farmctl status` on {peer}"
 )
-PEER_LACKS_PORT = PEER_CANNOT_SERVE.variant(text="a port of group {group} has no listener on {peer}" + _WHO_SERVES)
+PEER_LACKS_PORT = PEER_CANNOT_SERVE.variant(text="a port of service {group} has no listener on {peer}" + _WHO_SERVES)
 
 FARMD_STOPPED = error(
     "farmd-stopped",
@@ -67,9 +67,9 @@ FILTER_LOST = error(
 
 GROUP_UNSERVED = error(
     "group-unserved",
-    "no node takes new clients of group {group}: each is away, drained or has weight 0",
+    "no node takes new clients of service {group}: each is away, drained or has weight 0",
     "Run `farmctl undrain NODE` or `farmctl node weight NODE 100 --group {group}`",
-    runbook="vip-silent",
+    runbook="clients-fail#the-vip-is-silent",
 )
 MODULE_UNSERVED = error(
     "module-unserved",
@@ -80,7 +80,7 @@ MODULE_UNSERVED = error(
 
 DRAINED_NODE_SERVES = warning(
     "drained-node-serves",
-    "{node} is drained, but still gets new clients of group {group}, because no other node can serve them",
+    "{node} is drained, but still gets new clients of service {group}, because no other node can serve them",
     "Start the application on the other nodes, give one a weight above 0, or end the drain: `farmctl undrain {node}`",
     action="ready",
     runbook="reboot",
@@ -95,7 +95,7 @@ ROLL_UNDER_WAY = warning(
 ROLL_ELSEWHERE = ROLL_UNDER_WAY.variant(text="{what} by {by}: {server} gets no clients meanwhile", remedy="Wait")
 NODE_RECOVERING = warning(
     "node-recovering",
-    "{peer} can serve group {group} again, and gets its clients back soon",
+    "{peer} can serve {group} again, and gets its clients back soon",
     "Wait {first_s:g} s. Only a node that has failed repeatedly waits longer, at most {most_s:g} s",
     runbook="reboot",
 )
@@ -106,7 +106,7 @@ TWO_DATABASES = refusal(
     "without the mirror of module {former}, it can send clients to two databases",
     "Take that rule out: `farmctl module remove {former}` does so while the module is there. "
     "Only if several nodes may serve that port at once, delete {file} on each node",
-    runbook="split-brain",
+    runbook="no-primary#split-brain",
 )
 NO_SECOND_DATABASE = "Do not start a second database: first fix rule {rule}"
 """While there is such a rule, this replaces each remedy that would start a service."""

@@ -4,7 +4,7 @@
 from farmd.base.errors import BadRequest, NotFound
 from farmd.base.findings.finding import data_risk, error, refusal, warning
 
-_PAGE = "upload-folders"
+_PAGE = "files-differ#uploads"
 _NO_CLIENTS = "so it gets no clients that another node can serve"
 
 UPLOADS_BEHIND = error(

@@ -31,7 +31,8 @@ def condition(module: ModuleData) -> str:
     if not more and (module["state"], module["readiness"]) == ("ALONE", "Ready"):
         more = "it runs on this node"
         more += ", and its other node has no current replica yet" if module["mode"] == "mirror" else " only"
-    return f"{module['name']} is {state_word(module['state'])} ({module['readiness']}){f': {more}' if more else ''}"
+    state = state_word(module["state"], module["mode"])
+    return f"{module['name']} is {state} ({module['readiness']}){f': {more}' if more else ''}"
 
 
 def has_started(module: ModuleData) -> bool:

@@ -271,7 +271,7 @@ def _await_start(roll: Roll, node: str, module: str, within_s: float) -> Steps[M
     cause = data["waits_for"] or next((check["text"] for check in data["checks"] if check["state"] != "up"), "")
     late = MODULE_TIMED_OUT.error(
         module=module,
-        state=state_word(data["state"]),
+        state=state_word(data["state"], data["mode"]),
         readiness=data["readiness"],
         within_s=within_s,
         waits_for=printable(cause),

@@ -290,7 +290,7 @@ class LoadBalancing(Controller):
             elif view.owner(group, move.bucket) == move.node:
                 self._asked_moves.remove(entry)
                 name, peer = self._config.groups[group].name, names[NodeId(move.node)]
-                text = f"{self._config.me.name} gives a busy address of group {name} to {peer}, because {move.cause}"
+                text = f"{self._config.me.name} gives a busy address of service {name} to {peer}, because {move.cause}"
                 self._emit(EventType.ADDRESS_MOVED, text, {"group": name, "member": peer, "bucket": move.bucket})
 
     async def _read_view(self) -> None:

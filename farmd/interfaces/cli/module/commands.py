@@ -248,7 +248,7 @@ def _wait_for_state(session: Session, module: str, target: str, wait_s: float, *
         """Poll the module, and return whether the wait is over. Print what a slow start is waiting for."""
         nonlocal data, reported
         data = client.module(module).data
-        is_at_target = target in (data["readiness"], data["state"])
+        is_at_target = target in (data["readiness"], data["state"], state_word(data["state"], data["mode"]))
         if (is_at_target and (target == "Ready" or data["readiness"] != "Transient")) or (
             ends_early and start_failure(data)
         ):
@@ -261,7 +261,7 @@ def _wait_for_state(session: Session, module: str, target: str, wait_s: float, *
     if not wait_until(is_settled, wait_s):
         raise (MODULE_TIMED_OUT_WITH_REMEDY if data.get("way_out") else MODULE_TIMED_OUT).error(
             module=module,
-            state=state_word(data["state"]),
+            state=state_word(data["state"], data["mode"]),
             readiness=data["readiness"],
             within_s=wait_s,
             waits_for=data["waits_for"],

@@ -62,7 +62,7 @@ class StatusText:
                 self._shares_table(),
                 self._rules_table(),
                 self._reach_table(),
-                self._node_details(),
+                self._node_details() if self.verbose else "",
             ]
         if is_member:
             blocks.append("\n".join(self._note_lines()))
@@ -219,11 +219,15 @@ class StatusText:
             name for name, _, data in placed if isinstance(data, str) or data["readiness"] != "Ready" or fault_of(data)
         }
         shown = [
-            (name, node, data)
+            (self._shown_name(name), node, data)
             for name, node, data in placed
             if name in troubled or name == self.name or (is_detailed and name not in self._jobs_modules)
         ]
         return modules_table(shown, self.answer.generated_at, self.style, with_steps=False)
+
+    def _shown_name(self, module: str) -> str:
+        """Nobody has made an application's jobs module, so only --verbose gives its name."""
+        return f"{self._jobs_modules[module]} (jobs)" if module in self._jobs_modules and not self.verbose else module
 
     def _mirrors_table(self) -> str:
         """Return the table of this node's mirrors that belong to no module; "" in the detailed view, which has more."""
@@ -267,7 +271,7 @@ class StatusText:
                 if part["group"] in used and part["weight"] and self._is_wanted(part["group"], member["name"]):
                     share = f"{part['share']:.1%}" if counts else ""
                     rows.append((part["group"], member["name"], str(part["weight"]), share))
-        return self._table(("GROUP", "NODE", "WEIGHT", "SHARE"), sorted(rows))
+        return self._table(("SERVICE", "NODE", "WEIGHT", "SHARE"), sorted(rows))
 
     def _rules_table(self) -> str:
         rows = [
@@ -275,7 +279,7 @@ class StatusText:
             for rule in self.answer.data["rules"]
             if self._is_wanted(rule["group"])
         ]
-        return self._table(("RULE", "VIP", "PORT", "AFFINITY", "GROUP"), rows)
+        return self._table(("RULE", "VIP", "PORT", "AFFINITY", "SERVICE"), rows)
 
     def _reach_table(self) -> str:
         entries = [reach for reach in self.answer.data.get("reach", ()) if self._is_wanted(reach["module"])]

@@ -139,7 +139,7 @@ def _how_to_make_writable(name: str, path: Path, own: MountEntry, table: MountTa
     first = (
         f"`farmctl mirror stop {name}` here, " + f"`umount {shlex.quote(str(path))}` (the guard mount), " * is_hidden
     )
-    last = f"`farmctl mirror start {name}` (for a module's mirror see `farmctl help disk-failed`)"
+    last = f"`farmctl mirror start {name}` (for a module's mirror see `farmctl help disk`)"
     return f"{_how_to_remount(real.path, first)}, then {last}"
 
 
@@ -160,7 +160,7 @@ def why_unwritable(config: MirrorConfig, folder: Path) -> str:
     check = f"run {stop} here, unmount the directory and then its file system,"
     check += " restart the services that still hold it (`grep -lw DEVICE /proc/*/mountinfo` finds their processes;"
     check += " farmd may be one), run a file system check, mount it again"
-    check = f"{check}, then run {start} (for a module's mirror see `farmctl help disk-failed`)"
+    check = f"{check}, then run {start} (for a module's mirror see `farmctl help disk`)"
     if cause := why_shut_down(config, folder):
         return f"{cause}; `dmesg` says why. To repair it, {check}"
     table = MountTable()

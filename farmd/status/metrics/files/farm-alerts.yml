@@ -79,7 +79,7 @@ groups:
         annotations:
           summary: Both nodes of a cluster serve alone.
           description: 'The two nodes of cluster {{ $labels.farm }} do not hear each other, and both answer clients. Repair the link between them, and add a tiebreaker.'
-          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/some-clients-fail.html'
+          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/clients-fail.html#some-clients-fail'
 
       - alert: FarmMemberDown
         expr: |
@@ -192,7 +192,7 @@ groups:
           summary: A node answers clearly slower than the others.
           description: 'Clients wait longer on {{ $labels.member }} than on the other nodes (cluster {{ $labels.farm }}{{ with $labels.service }}, service {{ . }}{{ end }}). `farmctl top` shows the response times.'
           code: node-slow
-          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/some-clients-fail.html'
+          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/clients-fail.html#some-clients-fail'
 
       - alert: FarmCheckFails
         expr: topk by (farm, member, service) (1, farm:cause{impact="warning", code=~"check-fails|check-not-run|condition-unknown"})
@@ -213,7 +213,7 @@ groups:
           description: 'A change is not in force on all nodes of cluster {{ $labels.farm }}: {{ $labels.code }}. `farmctl top` has the details, and `farmctl help {{ $labels.code }}` the remedy.'
           code: '{{ $labels.code }}'
           member: '{{ $labels.member }}'
-          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/config-stuck.html'
+          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/config-stuck.html#a-change-is-stuck'
 
       - alert: FarmDatagramsRejected
         expr: topk by (farm, member, service) (1, farm:cause{impact="warning", code=~"heartbeat-flood|node-cloned|peer-has-other-key|peer-misnumbered"})

@@ -51,13 +51,13 @@ def test_who_serves_its_clients_now() -> None:
     assert shown["members"][0]["groups"][0].get("hindrance") == "no-listener"
     assert shown["members"][0]["groups"][0]["effective_weight"] == 0
     assert shown["members"][0]["groups"][1]["effective_weight"] == 100
-    assert "node1 gets no new clients of group default (nothing answers there)" in unhealthy(shown)
+    assert "node1 gets no new clients of service default (nothing answers there)" in unhealthy(shown)
 
 
 def test_what_the_others_say_of_it() -> None:
     (problem,) = (one for one in status(report({N2: GONE}, {}))["problems"] if "cannot serve" in one["text"])
     what, who = problem["text"].split("; ")
-    assert what == "node2 cannot serve new clients of group default: nothing answers there"
+    assert what == "node2 cannot serve new clients of service default: nothing answers there"
     assert who == "clients are served by node1 and node3"
 
 
@@ -74,9 +74,9 @@ def test_a_node_that_recovers() -> None:
     """While others serve its clients it waits; once it has clients again it is well."""
     waits = status(report({N2: (Unavailability.RECOVERING,)}, {}))
     (problem,) = (one for one in waits["problems"] if "serve group" in one["text"])
-    assert problem["text"] == "node2 can serve group default again, and gets its clients back soon"
+    assert problem["text"] == "node2 can serve default again, and gets its clients back soon"
     assert problem["next_step"] == "Wait 3 s. Only a node that has failed repeatedly waits longer, at most 30 s"
-    assert "node2 gets no new clients of group default (it has only just recovered)" in unhealthy(waits)
+    assert "node2 gets no new clients of service default (it has only just recovered)" in unhealthy(waits)
 
     serves = status(report(dict.fromkeys(farms.NODES, (Unavailability.RECOVERING,)), {}))
     assert not [one for one in serves["problems"] if "group" in one["text"]]
@@ -93,7 +93,7 @@ def test_an_application_that_is_dead_everywhere_is_one_problem() -> None:
         f"nothing listens on web and web6 on node1, node2 and node3 since {since} UTC: new clients are refused"
     )
     assert [one for one in unhealthy(shown) if "default" in one] == [
-        "no node can serve all of group default (nothing answers there)"
+        "no node can serve all of service default (nothing answers there)"
     ]
     for owner in farms.NODES:
         assert refusal(farms.config(), told, farms.config().rules[0], owner).endswith("so the client is refused; ")
@@ -101,10 +101,10 @@ def test_an_application_that_is_dead_everywhere_is_one_problem() -> None:
 
 def test_a_port_that_the_others_lack_though_they_have_clients() -> None:
     shown = status(report(dict.fromkeys(farms.NODES, GONE), {}))
-    texts = [one["text"] for one in shown["problems"] if "group default" in one["text"]]
+    texts = [one["text"] for one in shown["problems"] if "service default" in one["text"]]
     assert texts == [
-        f"a port of group default has no listener on {name}, "
-        "and no other node can serve all of group default: some new clients are refused"
+        f"a port of service default has no listener on {name}, "
+        "and no other node can serve all of service default: some new clients are refused"
         for name in ("node2", "node3")
     ]
 
@@ -119,7 +119,7 @@ def test_a_drained_node_that_has_to_serve() -> None:
     assert view.weight(1, N2) == 0
     problems = status(replace(told, view=view))["problems"]
     (problem,) = (one for one in problems if "is drained" in one["text"])
-    assert problem["text"].startswith("node2 is drained, but still gets new clients of group default")
+    assert problem["text"].startswith("node2 is drained, but still gets new clients of service default")
     assert "`farmctl undrain node2`" in problem["next_step"]
 
 
@@ -130,7 +130,9 @@ def test_where_no_node_can_serve_the_whole_group() -> None:
     problems = farm_status(together, told, boot_ns(), LocalFacts(()))["problems"]
     (problem,) = (one for one in problems if "default" in str(one))
     assert problem["text"].startswith("nothing listens on api (10.77.0.100:8080) here since ")
-    assert problem["text"].endswith(", and no other node can serve all of group default: some new clients are refused")
+    assert problem["text"].endswith(
+        ", and no other node can serve all of service default: some new clients are refused"
+    )
     assert "a group of its own" in problem["next_step"]
     web, _, api = together.rules
     asked = [refusal(together, told, *question) for question in ((web, N1), (api, N1), (web, N2))]
@@ -171,5 +173,5 @@ def test_a_node_without_farmd_is_named_in_a_farm_that_shares_no_clients() -> Non
 
 def test_a_node_without_farmd_that_keeps_its_clients_is_no_outage() -> None:
     shown = status(report(dict.fromkeys(farms.NODES, (Unavailability.UNATTENDED,)), {}))
-    assert "farmd does not run on node2, which keeps the clients of group default" in unhealthy(shown)
+    assert "farmd does not run on node2, which keeps the clients of service default" in unhealthy(shown)
     assert "no node can serve" not in str(unhealthy(shown))

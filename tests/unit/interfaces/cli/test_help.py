@@ -125,3 +125,14 @@ def test_an_error_leads_to_its_code_and_the_code_to_its_runbook(ctl, capsys, pag
     text = ctl("help", f"[{code}]").out
     assert text.startswith(f"{code} ({kind.severity}): ")
     assert text.count("No quorum\n=========") == 1
+
+
+def test_a_code_leads_to_its_own_section_of_a_runbook_with_several(ctl):
+    code = next(
+        code for code, kinds in kinds_by_code().items() if {kind.runbook for kind in kinds} == {"disk#a-failed-disk"}
+    )
+
+    text = ctl("help", code).out
+
+    assert "Run fsck" in text
+    assert "Room for a resync" not in text

@@ -54,7 +54,7 @@ node3  UP     3m12s            4  default 33%"""
     )
     assert shown(farm_status()).endswith(
         """\
-GROUP    NODE   WEIGHT  SHARE
+SERVICE  NODE   WEIGHT  SHARE
 default  node1     100  33.4%
 default  node2     100  33.4%
 default  node3     100  33.4%
