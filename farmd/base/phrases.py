@@ -56,13 +56,11 @@ def with_node_name(node: str, text: str) -> str:
     return re.sub(r"\bthis (node|server)\b", node, text).replace("this replica", f"{node}'s replica")
 
 
-def state_word(state: str, mode: str = "") -> str:
+def state_word(state: str) -> str:
     """Return the word that is shown for a module's state or a mirror's role, such as PRIMARY for PRIM.
 
-    JSON keeps the released values. A single instance lacks nothing, so with that `mode` ALONE is shown as UP.
+    JSON keeps the released values.
     """
-    if (state, mode) == ("ALONE", "light"):
-        return "UP"
     return _STATE_WORDS.get(state, state.upper())
 
 

@@ -60,7 +60,7 @@ class FolderStore:
                 return None
             while held == old and not _replace(path, old, new):
                 if (spent_s := time.monotonic() - began_s) > ANSWER_S:
-                    raise TimeoutError("another node keeps changing the register")
+                    raise TimeoutError("another node keeps changing the primary record")
                 time.sleep(random.uniform(0, 2 * spent_s))  # Two swaps may have removed each other's proposals.
                 held = _stored(path)
             if held not in (old, hashed(new)):  # NFS 3 may repeat a rename that has succeeded, and report a failure.

@@ -121,7 +121,7 @@ def test_a_swap_ends_by_itself_when_a_witness_that_died_after_the_check_is_back(
             swap.result()
         for node in nodes.nodes:
             status = node.status()
-            assert "as soon as the arbiter agrees" in status["why"]
+            assert "as soon as the tiebreaker agrees" in status["why"]
             assert "10.93.0.1:7900" in status["trouble"]
         assert "neither node can be promoted" in one.refused("promote")
 

@@ -281,7 +281,7 @@ def test_without_peer_and_arbiter_operations_fail_in_time_and_status_says_why() 
             began = time.monotonic()
             until("the application hears of it", lambda: writer.error is not None)
             assert time.monotonic() - began < 30
-        one.wait("told of it", lambda status: "nor the arbiter answered" in str(status["events"]))
+        one.wait("told of it", lambda status: "nor the tiebreaker answered" in str(status["events"]))
         # A claim is tried for 5 s, which is longer than `hold_s` here.
         one.wait("naming the witness", lambda status: "10.93.0.1:7900" in status["trouble"])
         nodes.start_witness()
@@ -303,7 +303,7 @@ def test_a_second_order_to_promote_says_who_does_not_answer() -> None:
         one.kill()
         with ThreadPoolExecutor(1) as people:
             first = people.submit(two.ctl, "promote")
-            two.wait("asking the arbiter", lambda status: status["role"] == "claiming")
+            two.wait("asking the tiebreaker", lambda status: status["role"] == "claiming")
             until("the second one is told", lambda: "10.93.0.1:7900" in _told_to_promote(two))
             nodes.start_witness()
             first.result()

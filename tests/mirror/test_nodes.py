@@ -235,7 +235,7 @@ def test_a_cut_cable_leaves_one_primary_and_a_mended_one_makes_both_equal() -> N
     with TwoNodes("mcc") as nodes:
         one, two = begin(nodes)
         nodes.cut()
-        (one.data / "held").write_text("until the arbiter has spoken")
+        (one.data / "held").write_text("until the tiebreaker has spoken")
         one.wait("alone", lambda status: status["gate"] == "alone")
         assert "stale" in two.refused("promote")
         nodes.mend()
@@ -399,7 +399,7 @@ def test_two_of_three_voters_decide_and_without_them_nothing_is_acknowledged_alo
 
         nodes.kill_witness(7903)
         two.kill()
-        one.wait("holding", lambda status: "the arbiter has not answered" in status["why"])
+        one.wait("holding", lambda status: "the tiebreaker has not answered" in status["why"])
         nodes.start_witness(7902)
         one.wait("alone", lambda status: status["gate"] == "alone")
 
@@ -418,7 +418,7 @@ def test_a_witness_decides_and_without_it_nothing_is_acknowledged_alone() -> Non
         two.kill()
         held = threading.Thread(target=(one.data / "held").write_text, args=("until somebody decides",))
         held.start()
-        one.wait("holding", lambda status: "the arbiter has not answered" in status["why"])
+        one.wait("holding", lambda status: "the tiebreaker has not answered" in status["why"])
         assert held.is_alive(), "a write was acknowledged although neither peer nor arbiter has it"
         nodes.start_witness()
         held.join(60)

@@ -115,7 +115,7 @@ def test_a_forced_swap_does_not_wait_for_somebodys_shell(tmp_path: Path) -> None
 def test_a_stop_answers_a_promotion_that_waits_for_the_arbiter() -> None:
     with TwoNodes("msp", arbiter="witness:10.93.0.1:7900") as nodes, ThreadPoolExecutor() as people:
         first = people.submit(nodes.one.refused, "promote", "--accept", "first", "--yes")
-        nodes.one.wait("asking the arbiter", lambda status: status["role"] == "claiming")
+        nodes.one.wait("asking the tiebreaker", lambda status: status["role"] == "claiming")
         nodes.one.ctl("stop")
         assert "was stopped" in first.result()
 

@@ -41,7 +41,7 @@ def install_15(lab: Lab, node: str) -> None:
 
 
 def follow(lab: Lab, node: str, words: str) -> None:
-    commands = recipe("how-to/update-application.md", words).replace("192.0.2.100", str(VIP))
+    commands = recipe("how-to/change-database.md", words).replace("192.0.2.100", str(VIP))
     commands = commands.replace("--with node2", "--with node2 --yes").replace("module remove", "module remove --yes")
     print(must(lab, node, "sh", "-ec", commands))
 

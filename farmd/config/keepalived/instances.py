@@ -84,7 +84,7 @@ class VrrpInstances:
                 for statement in statements:
                     _drop_director(statement)
             elif not is_node or all(vip.is_link_local or vip in self._farmed for vip in vips):
-                outside = "it has a VIP that goes to no farm, and this director is not in the cluster"
+                outside = "it has a VIP that goes to no cluster, and this director is not in the cluster"
                 for statement in statements:
                     statement.mark_lost("it has no VIP that farmd can serve" if is_node else outside)
             else:
@@ -197,7 +197,7 @@ class VrrpInstances:
                 if _parse_vip(entry).is_link_local:
                     entry.mark_lost("a VIP cannot be link-local")
                 elif _parse_vip(entry).ip in self._farmed:
-                    entry.mark_differing("it goes to a farm, with only the ports of its virtual servers")
+                    entry.mark_differing("it goes to a cluster, with only the ports of its virtual servers")
                 else:
                     entry.mark_claimed(Carried.VIP)
                     if "peer" in options:
@@ -248,9 +248,9 @@ def _drop_director(holder: ConfStatement) -> None:
     for kept in holder.block:
         kept.block.clear()
         if kept.keyword in _VIP_BLOCKS:
-            kept.mark_differing("these go to a farm, with only the ports of their virtual servers")
+            kept.mark_differing("these go to a cluster, with only the ports of their virtual servers")
         else:
-            kept.mark_differing("left out: a farm has no master")
+            kept.mark_differing("left out: a cluster has no master")
 
 
 def _parse_vip(entry: ConfStatement) -> IPv4Interface | IPv6Interface:

@@ -24,9 +24,10 @@ _BY_LOAD = ("lc", "wlc", "sed", "nq", "twos")
 _UNWEIGHTED = ("rr", "lc")
 _HIGHEST_WEIGHT = 100
 _NEEDS = {
-    "NAT": "with NAT: for a farm the real servers must be in the VIP's network, listen at the VIP and its port, and"
+    "NAT": "with NAT: for a cluster the real servers must be in the VIP's network, listen at the VIP and its port, and"
     " have another router than the director. Then write lb_kind DR",
-    "TUN": "with tunnels: for a farm the real servers must be in the VIP's network, or announce it by BGP, and have the"
+    "TUN": "with tunnels: for a cluster the real servers must be in the VIP's network, or announce it by "
+    "BGP, and have the"
     " VIP on lo. Then write lb_kind DR",
 }
 
@@ -105,9 +106,9 @@ class VirtualServers:
         if service.value == "group" and not self._groups(service):
             return "its virtual_server_group is not defined here"
         if _last_value(service, "udp", "protocol").lower() not in tuple(Protocol):
-            return "a farm shares only TCP and UDP"
+            return "a cluster shares only TCP and UDP"
         if scheduler not in (*_BY_TURNS, *_BY_SOURCE, *_BY_LOAD):
-            return f"a farm has nothing like the scheduler {scheduler}. For one server at a time use a floating VIP"
+            return f"a cluster has nothing like the scheduler {scheduler}. For one server at a time use a floating VIP"
         if not any(self._node_name(server) and _weight(server, service) for server in servers):
             return "no real server with a weight is a node: let them join, or name them with --real-server"
         return ""

@@ -163,7 +163,9 @@ class Registers(Controller):
                 await asyncio.sleep(_NEW_DISK_S)
                 if await self._try_copy(CopyRegisters(random_bits, needed=frozenset({self._me}))):
                     await asyncio.to_thread(self._disk.forget, frozenset())
-                    self._emit("registers.filled", "this node has copied the registers of all mirrors to its new disk")
+                    self._emit(
+                        "registers.filled", "this node has copied the primary records of all mirrors to its new disk"
+                    )
 
     async def _try_copy(self, copy: CopyRegisters) -> bool:
         """Carry out `copy`, a copy of the mirrors' registers among the voters, and return whether it succeeded.

@@ -117,7 +117,9 @@ def refusal(config: FarmConfig, report: EngineReport, rule: Rule, owner: NodeId)
         return ""
     if _is_dead(config, report, rule.group) or (owner == config.me.id and rule.index in report.missing):
         return "nothing listens there, so the client is refused; "
-    return "" if owner == config.me.id else "a port of the group has no listener there, so the client may be refused; "
+    return (
+        "" if owner == config.me.id else "a port of the service has no listener there, so the client may be refused; "
+    )
 
 
 def _is_dead(config: FarmConfig, report: EngineReport, group: int) -> bool:

@@ -6,9 +6,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING
 
-from farmd.base.phrases import counted, state_word
+from farmd.base.phrases import counted
 from farmd.base.terminal import printable
-from farmd.control.operations.module_changes.module_condition import fault_of
+from farmd.control.operations.module_changes.module_condition import fault_of, shown_state
 from farmd.interfaces.cli.output import Style, age, table
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ def modules_table(
         if isinstance(data, str):
             rows.append((name, node, "mirror", "unknown", "", "", "", data))
             continue
-        state, clients = state_word(data["state"], data["mode"]), "yes" if data["serving"] else "no"
+        state, clients = shown_state(data), "yes" if data["serving"] else "no"
         fault = fault_of(data if with_steps else data | {"way_out": ""})
         runs_on = _RUNS_ON.get(data["mode"], data["mode"])
         rows.append((name, node, runs_on, state, data["readiness"], age(data["since"], now), clients, fault))

@@ -123,7 +123,7 @@ class AgentCalls:
         The register alone cannot tell: once the new primary has resynced this node, both have the same generation.
         """
         if await self._has_peer_claimed():
-            self._agent.peer.drop("the arbiter says that the peer has taken over")
+            self._agent.peer.drop("the tiebreaker says that the peer has taken over")
             return True
         return self._agent.core.phase is not MirrorPhase.PRIMARY
 

@@ -35,7 +35,7 @@ from farmd.model.mirror.arbiter import Claim, ClaimReason, Register, RegisterAns
 from farmd.model.mirror.generation import BLANK, Cause, Generation, knows
 from farmd.model.runtime.events import MirrorEventType
 
-_RESTORED = "the arbiter remembers later writes of this node, so its server was restored to an earlier moment"
+_RESTORED = "the tiebreaker remembers later writes of this node, so its server was restored to an earlier moment"
 
 
 def claim_register(state: MirrorState, now_ns: int, reason: ClaimReason) -> None:
@@ -109,10 +109,10 @@ def _denied_to_primary(state: MirrorState, now_ns: int, claim: Claim, register: 
     elif register.generation.epoch < state.record.generation.epoch:
         # Beside a peer in sync this node acknowledges nothing alone. It rewrites the register after its next reading.
         if state.peer_sync is not PeerSync.SYNCED:
-            lost = "the arbiter has lost the register"
+            lost = "the tiebreaker has lost the primary record"
             step_down(state, f"{lost}, so nobody knows whether {state.peer_name} has taken over")
     elif register.generation != state.record.generation:
-        step_down(state, f"the arbiter says that {state.peer_name} has taken over")
+        step_down(state, f"the tiebreaker says that {state.peer_name} has taken over")
     elif state.io_suspended:
         # The register still names this node's generation: the denied claim rested on an old reading, which said that
         # the register was lost. Meanwhile this node has lost its peer, so it now claims to go on alone.
@@ -133,7 +133,7 @@ def on_register(state: MirrorState, now_ns: int, register: Register) -> None:
     if state.is_primary and state.is_behind(register):
         step_down_if_restored(state, register)
     elif claim is None and _is_overruled(state, register):
-        step_down(state, f"the arbiter says that {state.peer_name} has taken over")
+        step_down(state, f"the tiebreaker says that {state.peer_name} has taken over")
     elif claim is None:
         _claim_if_register_is_lost(state, now_ns, register)
     elif register.generation != claim.expected and not _wants_register(state):

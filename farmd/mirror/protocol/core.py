@@ -193,8 +193,8 @@ class MirrorCore:
             claims.ask_arbiter(state, now_ns)
         if now_ns >= state.step_down_at_ns and state.io_suspended:
             away = state.session is None
-            late = f"the arbiter did not answer, and {state.peer_name} was not in sync again in time"
-            claims.step_down(state, f"neither {state.peer_name} nor the arbiter answered" if away else late)
+            late = f"the tiebreaker did not answer, and {state.peer_name} was not in sync again in time"
+            claims.step_down(state, f"neither {state.peer_name} nor the tiebreaker answered" if away else late)
         if now_ns >= state.peer_due_ns and state.session is not None:
             state.peer_due_ns = FAR_NS
             state.out.append(Disconnect(state.session, "the peer did not answer in time"))

@@ -114,7 +114,7 @@ def _promotion_refusal(state: MirrorState, request: Promote) -> FarmError | None
     if state.phase is MirrorPhase.STARTING:
         return refusals.wrong_role("promote", "still starting", "Try again in a moment.")
     if state.phase is MirrorPhase.CLAIMING:
-        return refusals.wrong_role("promote", "being promoted already", "Wait for the arbiter's answer.")
+        return refusals.wrong_role("promote", "being promoted already", "Wait for the tiebreaker's answer.")
     if state.resign_request is not None:
         return refusals.wrong_role("promote", "resigning", "Try again when it is no longer primary.")
     if state.is_primary:

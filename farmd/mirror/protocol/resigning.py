@@ -53,12 +53,12 @@ def _demote(state: MirrorState, now_ns: int, request: Demote) -> None:
         )
     elif state.phase is MirrorPhase.CLAIMING:
         step = "To take the promotion back, stop and start the mirror here."
-        state.refuse(request, refusals.wrong_role(verb, "waiting for the arbiter to let it become primary", step))
+        state.refuse(request, refusals.wrong_role(verb, "waiting for the tiebreaker to let it become primary", step))
     elif state.phase is not MirrorPhase.PRIMARY:
         state.refuse(request, refusals.wrong_role(verb, str(state.phase), "Give the command to the primary."))
     elif state.io_suspended or state.record.claim is not None:
-        cause = "waiting for the arbiter's answer"
-        state.refuse(request, refusals.wrong_role(verb, cause, "Bring the arbiter back, or use `stop`."))
+        cause = "waiting for the tiebreaker's answer"
+        state.refuse(request, refusals.wrong_role(verb, cause, "Bring the tiebreaker back, or use `stop`."))
     elif request.handover and state.peer_sync is not PeerSync.SYNCED:
         state.refuse(request, refusals.not_in_sync(state, verb))
     else:

@@ -199,7 +199,9 @@ def on_lost(state: MirrorState, now_ns: int) -> None:
     if state.gate is AckGate.PEER:
         if state.step_down_at_ns == FAR_NS:
             state.step_down_at_ns = now_ns + state.settings.step_down_ns
-            state.publish(MirrorEventType.IO_SUSPENDED, f"{state.peer_name} is lost: operations wait for the arbiter")
+            state.publish(
+                MirrorEventType.IO_SUSPENDED, f"{state.peer_name} is lost: operations wait for the tiebreaker"
+            )
         claims.claim_register(state, now_ns, ClaimReason.ALONE)
 
 

@@ -122,7 +122,7 @@ PEER_SYNC_TRANSITIONS: Transitions = {
     (PeerSync.COPYING, PeerSync.SENT): "the peer has applied all that it lacked",
     (PeerSync.SENT, PeerSync.CONFIRMING): "no forced claim is open, Done is sent",
     (PeerSync.CONFIRMING, PeerSync.SYNCED): "Consistent",
-    (PeerSync.SYNCED, PeerSync.CONFIRMING): "a new generation, or the register has lost this one",
+    (PeerSync.SYNCED, PeerSync.CONFIRMING): "a new generation, or the primary record has lost this one",
     (ANY, PeerSync.NONE): "peer lost, or this node is primary no more",
 }
 """`MirrorState.peer_sync`. The simulator checks this table, too."""

@@ -147,7 +147,7 @@ def _explain_state(state: MirrorState, promotion: Promote) -> Why:
     if state.phase is MirrorPhase.RESIGNING:
         return Why("this node is about to stop being primary: it waits for programs to leave, and syncs the disks")
     if state.phase is MirrorPhase.CLAIMING:
-        return Why("this node waits for the arbiter, and becomes primary as soon as the arbiter agrees")
+        return Why("this node waits for the tiebreaker, and becomes primary as soon as the tiebreaker agrees")
     if state.phase is MirrorPhase.SECONDARY:
         return Why("in sync: this replica may be promoted")
     if state.phase is MirrorPhase.TARGET:
@@ -177,7 +177,7 @@ def _explain_state(state: MirrorState, promotion: Promote) -> Why:
         return Why(f"{peer} is connected, but has not said yet whether it is primary")
     if state.successor_awaits_arbiter:
         return Why(
-            f"nobody is primary; {peer} was told to take over, and becomes primary as soon as the arbiter agrees. "
+            f"nobody is primary; {peer} was told to take over, and becomes primary as soon as the tiebreaker agrees. "
             f"If that takes long, see the status of {peer}"
         )
     return _whom_to_promote(state, state.peer_hello).after("nobody is primary; ")
@@ -270,11 +270,11 @@ def _why_primary(state: MirrorState) -> str:
         return f"in sync with {peer}"
     if state.io_suspended:
         lost = "is lost" if state.session is None else "is not in sync"
-        return f"{peer} {lost} and the arbiter has not answered; operations wait"
+        return f"{peer} {lost} and the tiebreaker has not answered; operations wait"
     if state.peer_sync is PeerSync.NONE and (cause := why_no_resync(state)):
         return cause
     if state.peer_sync is PeerSync.NONE:
         return f"serving alone; {peer} is not connected, or its resync has not begun"
     if state.peer_sync is PeerSync.SENT:
-        return f"{peer} has everything, and the arbiter has not answered"
+        return f"{peer} has everything, and the tiebreaker has not answered"
     return f"{peer} is being brought up to date"

@@ -105,7 +105,7 @@ def test_a_group_whose_clients_no_node_takes_is_an_error() -> None:
     drained = farms.view(drained=frozenset(farms.NODES))
     first, second, *_ = problems(farms.report(drained))
     assert first.startswith("error: no node takes new clients of service default: ")
-    assert second.startswith("error: no node takes new clients of group heavy: ")
+    assert second.startswith("error: no node takes new clients of service heavy: ")
     view = farms.view()
     (text,) = problems(farms.report(replace(view, weights=(view.weights[0], bytes(len(view.weights[1]))))))
     assert "group heavy" in text

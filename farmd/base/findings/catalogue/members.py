@@ -237,7 +237,12 @@ QUORUM_IS_THERE = refusal(
     "quorum-is-there", "{me} alone", "that is not needed: a majority of the voters is there", "See `farmctl status`"
 )
 BALLOTS_NOT_RAISED = refusal(
-    "ballots-not-raised", "the registers", "{cause}", "Then run this again", runbook="no-quorum", raises=KernelError
+    "ballots-not-raised",
+    "the primary records",
+    "{cause}",
+    "Then run this again",
+    runbook="no-quorum",
+    raises=KernelError,
 )
 WAITS_AFTER_BOOT = error(
     "waits-after-boot",

@@ -20,6 +20,11 @@ def fault_of(module: ModuleData) -> str:
     return printable(module["trouble"] or waits_for or bad)
 
 
+def shown_state(module: ModuleData) -> str:
+    """Return the word for the state of `module`. A single instance lacks no second node, so it is UP, not ALONE."""
+    return "UP" if module["state"] == "ALONE" and module["mode"] == "light" else state_word(module["state"])
+
+
 def condition(module: ModuleData) -> str:
     """Return a sentence such as `web is UP (Ready)` for `module`, with its fault if it has one.
 
@@ -31,8 +36,7 @@ def condition(module: ModuleData) -> str:
     if not more and (module["state"], module["readiness"]) == ("ALONE", "Ready"):
         more = "it runs on this node"
         more += ", and its other node has no current replica yet" if module["mode"] == "mirror" else " only"
-    state = state_word(module["state"], module["mode"])
-    return f"{module['name']} is {state} ({module['readiness']}){f': {more}' if more else ''}"
+    return f"{module['name']} is {shown_state(module)} ({module['readiness']}){f': {more}' if more else ''}"
 
 
 def has_started(module: ModuleData) -> bool:

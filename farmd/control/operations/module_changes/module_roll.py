@@ -18,10 +18,15 @@ from farmd.base.findings.catalogue.operations import (
 )
 from farmd.base.findings.catalogue.rolling import RESTART_MISSED, ROLL_SCRIPT_FAILED
 from farmd.base.findings.finding import reworded
-from farmd.base.phrases import listed, state_word
+from farmd.base.phrases import listed
 from farmd.base.terminal import printable
 from farmd.control.operations.clients import Clients
-from farmd.control.operations.module_changes.module_condition import condition, jobs_module_of, start_failure
+from farmd.control.operations.module_changes.module_condition import (
+    condition,
+    jobs_module_of,
+    shown_state,
+    start_failure,
+)
 from farmd.control.operations.planning import away_risks, is_busy, last_node_risks, member_status, serving_nodes
 from farmd.control.operations.progress import UNREACHED, Polls, Progress, Steps, done, wait
 from farmd.control.operations.roll_leases import NodeGone
@@ -271,7 +276,7 @@ def _await_start(roll: Roll, node: str, module: str, within_s: float) -> Steps[M
     cause = data["waits_for"] or next((check["text"] for check in data["checks"] if check["state"] != "up"), "")
     late = MODULE_TIMED_OUT.error(
         module=module,
-        state=state_word(data["state"], data["mode"]),
+        state=shown_state(data),
         readiness=data["readiness"],
         within_s=within_s,
         waits_for=printable(cause),

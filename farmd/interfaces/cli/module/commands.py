@@ -19,7 +19,12 @@ from farmd.client import Answer, Client
 from farmd.config.module.values import BootPolicy
 from farmd.control.operations import follower
 from farmd.control.operations.module_changes.module_change import require_started
-from farmd.control.operations.module_changes.module_condition import condition, jobs_module_of, start_failure
+from farmd.control.operations.module_changes.module_condition import (
+    condition,
+    jobs_module_of,
+    shown_state,
+    start_failure,
+)
 from farmd.control.operations.module_changes.switchover import await_arrival, await_follower, primary_of
 from farmd.control.operations.progress import wait_until
 from farmd.interfaces.cli.operation import AbortOption, AttachOption, ResumeOption, steered
@@ -248,7 +253,7 @@ def _wait_for_state(session: Session, module: str, target: str, wait_s: float, *
         """Poll the module, and return whether the wait is over. Print what a slow start is waiting for."""
         nonlocal data, reported
         data = client.module(module).data
-        is_at_target = target in (data["readiness"], data["state"], state_word(data["state"], data["mode"]))
+        is_at_target = target in (data["readiness"], data["state"], shown_state(data))
         if (is_at_target and (target == "Ready" or data["readiness"] != "Transient")) or (
             ends_early and start_failure(data)
         ):
@@ -261,7 +266,7 @@ def _wait_for_state(session: Session, module: str, target: str, wait_s: float, *
     if not wait_until(is_settled, wait_s):
         raise (MODULE_TIMED_OUT_WITH_REMEDY if data.get("way_out") else MODULE_TIMED_OUT).error(
             module=module,
-            state=state_word(data["state"], data["mode"]),
+            state=shown_state(data),
             readiness=data["readiness"],
             within_s=wait_s,
             waits_for=data["waits_for"],

@@ -89,7 +89,7 @@ class AddressMonitor:
             return ""
         if new.arbiter != now.arbiter and not (self._agent.failure and self._agent.failure.kind is ARBITER_NOT_CHANGED):
             return (
-                f"mirror.toml names the arbiter {new.arbiter}, but this node still asks {now.arbiter}. "
+                f"mirror.toml names the tiebreaker {new.arbiter}, but this node still asks {now.arbiter}. "
                 f"It changes when node {now.other} is in sync, and has the same `arbiter` in its file"
             )
         old = as_data(now)

@@ -182,13 +182,14 @@ class StoreArbiter:
             return decode_register(self._mirror, stored.data) if stored.data else Register()
         except ValueError as error:
             step = (
-                "Find out what happened to it, then delete it where the arbiter keeps it. A running primary writes it "
+                "Find out what happened to it, then delete it where the tiebreaker keeps it. A running "
+                "primary writes it "
                 "again; if nobody is primary, promote the right replica with --accept stale"
             )
             if isinstance(error, ForeignRegister):
                 step = (
                     "Give this mirror an `arbiter` of its own in mirror.toml on both nodes, and restart the mirror. "
-                    "Delete the register only if that other mirror was removed"
+                    "Delete the primary record only if that other mirror was removed"
                 )
             raise REGISTER_UNREADABLE.error(name=self._name, cause=error, remedy=step) from error
 

@@ -97,7 +97,8 @@ class FailoverCheck:
         await asyncio.wait({reading}, timeout=_READ_S)
         if not reading.done():
             self._set_fault(
-                arbiter, f"gets no answer from the arbiter within {_READ_S:g} s. Check the network and the arbiter"
+                arbiter,
+                f"gets no answer from the tiebreaker within {_READ_S:g} s. Check the network and the tiebreaker",
             )
         return reading.result() if reading.done() else None
 
@@ -115,24 +116,24 @@ class FailoverCheck:
         try:
             register = await arbiter.read()
         except (OSError, FarmError) as error:
-            self._set_fault(arbiter, f"cannot read the arbiter: {reason_and_file(error).rstrip('.')}")
+            self._set_fault(arbiter, f"cannot read the tiebreaker: {reason_and_file(error).rstrip('.')}")
             return None
         own_generation, registered = record.generation, register.generation
         is_lacking = record.consistent and registered != own_generation and registered.epoch <= own_generation.epoch
         lacks = (
-            f"does not find generation {own_generation} at its arbiter {self._agent.config.arbiter}. "
+            f"does not find generation {own_generation} at its tiebreaker {self._agent.config.arbiter}. "
             "If it persists, the nodes do not share one arbiter: both mirror.toml must name the same one. "
             "A `file:` must be on shared storage"
         )
         hello = self._agent.peer.hello
         if registered == BLANK and self._agent.core.phase is MirrorPhase.WAITING and not (hello and hello.primary):
             lacks = (
-                f"does not find generation {own_generation} at its arbiter. "
+                f"does not find generation {own_generation} at its tiebreaker. "
                 "A new arbiter gets one at the next promotion"
             )
         if is_lacking and self._is_of_module:  # farmd gives both nodes one arbiter.
             lacks = (
-                f"has generation {own_generation}, but the arbiter has recorded {registered}, "
+                f"has generation {own_generation}, but the tiebreaker has recorded {registered}, "
                 "which is different but not newer"
             )
         self._set_fault(arbiter, lacks if is_lacking else "")
@@ -246,7 +247,7 @@ class FailoverCheck:
         fault = f"this node {self._fault}" if self._fault else self.peer_fault
         if arbiter != config.arbiter and (fault or _OPERATOR in (arbiter, config.arbiter)):
             reasons.append(
-                f"this node asks the arbiter {config.arbiter}, and {self._peer} asks {arbiter}: a failover may be "
+                f"this node asks the tiebreaker {config.arbiter}, and {self._peer} asks {arbiter}: a failover may be "
                 "refused, or give two primaries. Write the same `arbiter` into both mirror.toml"
             )
         elif fault:
@@ -325,7 +326,7 @@ class FailoverCheck:
         if ack in _STRONGEST_FIRST[_STRONGEST_FIRST.index(AckMode(config.ack)) + 1 :] and not self._is_of_module:
             return f"{self._peer} was primary with ack {ack}, not {config.ack}. Its last writes may be missing here"
         if config.arbiter == _OPERATOR != arbiter:
-            return f"{self._peer} may have gone on alone: it asks the arbiter {arbiter}, and this node does not"
+            return f"{self._peer} may have gone on alone: it asks the tiebreaker {arbiter}, and this node does not"
         return ""
 
     def _doubt_by_arbiters(self, peer_served_last: bool) -> str:

@@ -73,7 +73,7 @@ def test_a_standby_needs_no_listener() -> None:
 def test_a_node_that_recovers() -> None:
     """While others serve its clients it waits; once it has clients again it is well."""
     waits = status(report({N2: (Unavailability.RECOVERING,)}, {}))
-    (problem,) = (one for one in waits["problems"] if "serve group" in one["text"])
+    (problem,) = (one for one in waits["problems"] if one["code"] == "node-recovering")
     assert problem["text"] == "node2 can serve default again, and gets its clients back soon"
     assert problem["next_step"] == "Wait 3 s. Only a node that has failed repeatedly waits longer, at most 30 s"
     assert "node2 gets no new clients of service default (it has only just recovered)" in unhealthy(waits)

@@ -59,7 +59,7 @@ default  node1     100  33.4%
 default  node2     100  33.4%
 default  node3     100  33.4%
 
-RULE  VIP          PORT    AFFINITY   GROUP
+RULE  VIP          PORT    AFFINITY   SERVICE
 web   10.77.0.100  80/tcp  client-ip  default
 
   view      epoch 12, started 3m12s ago
@@ -191,7 +191,7 @@ def test_a_group_without_rules_is_not_shown():
     for node in status["members"]:
         node["groups"].append(node["groups"][0] | {"group": "heavy"})
 
-    assert ("default" in shown(status), "heavy  node1     100  33.4%" in shown(status)) == (False, True)
+    assert ("default" in shown(status), "heavy    node1     100  33.4%" in shown(status)) == (False, True)
 
 
 @pytest.mark.parametrize(("buckets", "percent"), [(0, 0), (40, 2)])
@@ -467,7 +467,7 @@ def test_without_an_engine_the_modules_and_mirrors_are_shown(
     assert run(["status"]) != 0
     said = capsys.readouterr()
     rows = [line.split() for line in said.out.splitlines()]
-    assert [(*row[:4], row[-2]) for row in rows if "shop" in row] == [("shop", "node1", "farm", "UP", "no")]
+    assert [(*row[:5], row[-2]) for row in rows if "shop" in row] == [("shop", "node1", "all", "nodes", "UP", "no")]
     assert "data  node 1  PRIMARY  in sync\n  directory   /srv" in said.out
     assert "the membership engine: it does not run" in said.err
 

@@ -81,12 +81,12 @@ def test_a_dead_node_shows_on_every_page(tmp_path):
 def test_a_problem_leads_to_its_runbook_and_shows_commands_as_code(tmp_path):
     site = Stage(tmp_path, "calm")
     text, step = "website's `<b>` fails", "Run `farmctl doctor`, or see `farmctl help clients-fail`"
-    site.farm.current["problems"] = [made_up("error", text, step, runbook="disk-full")]
+    site.farm.current["problems"] = [made_up("error", text, step, runbook="disk")]
     (page,) = pages(site, "/")
     assert "`" not in page
     assert "<h2>node1 says: website&#39;s <code>&lt;b&gt;</code> fails</h2>" in page
-    assert '<a href="/manual/vip-silent"><code>farmctl help clients-fail</code></a>' in page
-    assert '<a href="/manual/disk-full">Runbook</a>' in page
+    assert '<a href="/manual/clients-fail"><code>farmctl help clients-fail</code></a>' in page
+    assert '<a href="/manual/disk">Runbook</a>' in page
 
 
 @pytest.mark.parametrize(

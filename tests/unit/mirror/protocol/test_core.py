@@ -330,7 +330,9 @@ def test_a_repair_that_failed_compares_everything_but_leaves_a_full_peer_alone(f
     assert [each.plan for each in sent if isinstance(each, BecomeTarget)] == [Plan.COMPARE] * (not full)
 
 
-@pytest.mark.parametrize(("epoch", "said"), [(0, "has lost the register"), (9, "says that node 2 has taken over")])
+@pytest.mark.parametrize(
+    ("epoch", "said"), [(0, "has lost the primary record"), (9, "says that node 2 has taken over")]
+)
 def test_a_primary_whose_claim_is_denied_tells_a_lost_register_from_a_takeover(epoch: int, said: str) -> None:
     node = _synced()
     claim = _claim(node.handle(0, PeerLost(1)))
