@@ -63,7 +63,7 @@ def unfit() -> EngineReport:
         (unfit(), "clients cannot reach node1"),
         (
             replace(farms.report(farms.view()), bitmaps=(Bitmaps(own=1), CLOSED)),
-            "node1 owns no bucket of group heavy yet",
+            "node1 has no share of service heavy yet",
         ),
     ],
 )

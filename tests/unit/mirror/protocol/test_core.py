@@ -274,7 +274,7 @@ def test_a_late_denial_of_a_claim_that_a_given_up_replica_made_necessary_does_no
     claim = _claim(node.handle(0, PeerSaid(1, replace(PEER, generation=BLANK, history=(), consistent=False))))
     node.handle(0, PeerSaid(1, TargetReady()))
     assert Done not in _said(node.handle(0, ResyncSent(1))), "the peer could not be promoted with this generation"
-    assert "arbiter" in node.status().why
+    assert "tiebreaker" in node.status().why
 
     claim = _claim(node.handle(0, ClaimAnswered(claim, RegisterAnswer(False, Register(Generation(9, 9), TWO, 7)))))
     commands = node.handle(0, ClaimAnswered(claim, RegisterAnswer(True, Register(claim.new, ONE, 8))))
