@@ -713,8 +713,7 @@ class ModuleSupervisor:
             return  # It serves on while its memory is saved.
         good, bad = self.checks.verdict()
         if not self.machine.serves:
-            why_not = "clients cannot reach it" if self.placement.cut_off else "its application is not running"
-            wanted, reason = False, self._cause or why_not
+            wanted, reason = False, self._cause or self.placement.why_not_serving
         elif good is None:
             return  # Not known yet: a restart of farmd must not move clients.
         elif not good:

@@ -86,6 +86,7 @@ def test_a_router_has_its_vips_on_the_preferred_node(make_farm: MakeFarm, delive
         serves_all("node2")
         farm.wait("its hooks have run", lambda: len(calls(farm, "node2")) >= known + 3)
         assert calls(farm, "node2")[known:] == [f"INSTANCE gate {one} 150" for one in ("FAULT", "BACKUP", "MASTER")]
+        assert any("another node is preferred" in event["text"] for event in farm.events("node3"))
 
         farm.lab.kill("node2")
         farm.wait("the next one answers", lambda: curl(farm, "client1", f"http://{FLOATING}/", "-m", "1")[1] == "node3")

@@ -397,6 +397,11 @@ class SingleInstance(Controller, Placement):
         self._supervisor.allow(allowed, at_once=kills)
 
     @property
+    def why_not_serving(self) -> str:
+        """Why the module gives its clients away although nothing in it has failed."""
+        return "another node is preferred" if self._preference.is_aside else super().why_not_serving
+
+    @property
     def is_sole_owner(self) -> bool:
         """Whether this node has a lease and is the module's only owner."""
         return self._seen.has_lease and self._seen.owners == {self._seen.me}

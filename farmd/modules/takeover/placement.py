@@ -25,6 +25,11 @@ class Placement:
         return WaitReason("")
 
     @property
+    def why_not_serving(self) -> str:
+        """Why the module gives its clients away although nothing in it has failed."""
+        return "clients cannot reach it" if self.cut_off else "its application is not running"
+
+    @property
     def can_move(self) -> bool:
         """Whether the module runs here, and another node would take it over if this node were drained."""
         return False

@@ -212,7 +212,12 @@ class RemovalSurvey:
         # The rule of a mirror's port goes with it.
         remaining = [] if removal.replicas else tables(self._configuration["farm_toml"]).get("rule", [])
         rules = [rule for rule in self._status["rules"] if rule["group"] == name]
-        if lost := [f"{rule['vip']} port {rule['ports']}" for rule in rules if not _is_among(rule, remaining)]:
+        lost = [
+            rule["vip"] if rule["ports"] == "any" else f"{rule['vip']} port {rule['ports']}"
+            for rule in rules
+            if not _is_among(rule, remaining)
+        ]
+        if lost:
             text += f". Nothing answers at {listed(list(dict.fromkeys(lost)))} any more"
         return text
 
