@@ -21,10 +21,10 @@ from tests.servers.documents import ROOT, blocks
 
 pytestmark = pytest.mark.lab
 
-PAGE = ROOT / "docs/start/lab.md"
+PAGE, DETAILS = ROOT / "docs/start/lab.md", ROOT / "docs/reference/labs.md"
 NODES = {"node1", "node2", "node3"}
 DEMO, BUILD, LOOK, WATCH, PULL, REMOVE = blocks(PAGE, "sh")  # A new block needs its test.
-(SERVERS,) = blocks(ROOT / "docs/reference/labs.md", "sh")
+(SERVERS,) = blocks(DETAILS, "sh")
 
 
 class Reader:
@@ -51,8 +51,8 @@ def reader() -> Iterator[Reader]:
 
 
 def in_text(words: str) -> str:
-    """The command with these words that stands in a sentence of the page."""
-    (command,) = re.findall(rf"`(farmctl lab {words}[^`]*)`", PAGE.read_text())
+    """The command with these words that stands in a sentence of the page, or of its details."""
+    (command,) = re.findall(rf"`(farmctl lab {words}[^`]*)`", PAGE.read_text() + DETAILS.read_text())
     return command
 
 

@@ -77,10 +77,9 @@ def test_two_migrated_nodes_keep_their_data_and_history_and_replicate_again(node
             running.enter_context(witness(first, folder, address))
         run_the_first_release(one, two, arbiter, image=image)
         released = one.status()
+        one.do("stop")  # As the changelog asks.
 
         one.tree = two.tree = TODAY
-        assert "first release still runs it" in one.status()["why"]
-        one.do("stop")
         if kind == "witness":
             running.close()
             running.enter_context(witness(TODAY, folder, address))
