@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The C library, for the calls of Linux that Python's `os` does not have (man 2)."""
+"""The C library, for the calls of Linux that Python's `os` does not have (man 2).
+
+A Python that was built to run on old systems, such as conda's, also lacks those for pidfds and memfds.
+"""
 
 from __future__ import annotations
 
@@ -13,6 +16,9 @@ from typing import Any
 
 _library = ctypes.CDLL(None, use_errno=True)
 _NO_NEW_PRIVILEGES = 38
+_CLOSE_ON_EXEC = 1
+_PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434
+"""The same on x86-64 and arm64. RHEL 9's C library has no functions for them."""
 _CAPABILITY_VERSION_3 = 0x20080522
 _CAPABILITY_SETS = struct.Struct("=6I")
 """Effective, permitted and inheritable: first their low words, then their high words."""
@@ -31,6 +37,21 @@ def call(name: str, *arguments: Any) -> int:
         code = ctypes.get_errno()
         raise OSError(code, os.strerror(code))
     return result
+
+
+def memfd_create(name: str) -> int:
+    """Return the descriptor of a new file in memory. Programs that are started do not inherit it. Raises OSError."""
+    return call("memfd_create", name.encode(), _CLOSE_ON_EXEC)
+
+
+def pidfd_open(pid: int) -> int:
+    """Return a descriptor that pins the process `pid`, and becomes readable when it has ended. Raises OSError."""
+    return call("syscall", _PIDFD_OPEN, pid, 0)
+
+
+def pidfd_send_signal(pidfd: int, number: int) -> None:
+    """Send the signal `number` to the process that `pidfd` pins. Raises OSError."""
+    call("syscall", _PIDFD_SEND_SIGNAL, pidfd, number, None, 0)
 
 
 def file_system_magic(place: Path | int) -> int:

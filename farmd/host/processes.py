@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from itertools import takewhile
 from typing import NamedTuple
 
+from farmd.base import libc
 from farmd.base.files.handles import open_files, scoped
 
 _FRESH_S = 0.1
@@ -181,7 +182,7 @@ async def any_end(pids: Sequence[int]) -> None:
     with ExitStack() as handles:
         for pid in pids:
             try:
-                handle = handles.enter_context(scoped(os.pidfd_open(pid)))
+                handle = handles.enter_context(scoped(libc.pidfd_open(pid)))
             except ProcessLookupError:
                 ended.set()
                 break

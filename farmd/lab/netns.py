@@ -193,11 +193,11 @@ def send_signal(namespace: str, process: Process, number: signal.Signals) -> boo
     After SIGKILL this waits up to five seconds for the process to end. A pidfd makes sure that the signal cannot hit
     another process with the same pid.
     """
-    with contextlib.suppress(ProcessLookupError), scoped(os.pidfd_open(process.pid)) as handle:
+    with contextlib.suppress(ProcessLookupError), scoped(libc.pidfd_open(process.pid)) as handle:
         # The handle pins the process; only now is it safe to ask whose namespace it is in.
         if _inode(process.pid) != (NETNS_DIR / namespace).stat().st_ino:
             return False
-        signal.pidfd_send_signal(handle, number)
+        libc.pidfd_send_signal(handle, number)
         if number == signal.SIGKILL:
             ends_within(handle, seconds=5)
         return True

@@ -19,6 +19,7 @@ import uuid
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from farmd.base import libc
 from farmd.base.files.handles import scoped
 from farmd.base.findings.catalogue.lab import (
     LAB_DISK_STILL_MOUNTED,
@@ -268,9 +269,9 @@ def kill_server(namespace: str, *, seconds: float = 20) -> None:
     with (
         contextlib.suppress(FileNotFoundError, ProcessLookupError),  # It has just ended by itself.
         scoped(os.open(f"/proc/{pid}/ns/mnt", os.O_RDONLY)),
-        scoped(os.pidfd_open(pid)) as first,
+        scoped(libc.pidfd_open(pid)) as first,
     ):
-        signal.pidfd_send_signal(first, signal.SIGKILL)
+        libc.pidfd_send_signal(first, signal.SIGKILL)
         if not netns.ends_within(first, seconds=seconds):  # Process 1 ends after all the others.
             raise LAB_SERVER_HANGS.error(namespace=namespace)
 

@@ -17,6 +17,7 @@ from tests.mirror.support.loss import Writer
 from tests.mirror.support.memory import (
     preload_library,
 )
+from tests.mirror.support.operations import copy_file_range
 from tests.mirror.support.pair import EngineError, Pair, connected
 
 pytestmark = pytest.mark.root
@@ -170,7 +171,7 @@ def test_a_replica_that_the_disk_fails_is_reported(tmp_path: Path, monkeypatch: 
             (pair.mount / "to").open("w") as target,
             pytest.raises(OSError, match="Input/output error"),
         ):
-            os.copy_file_range(source.fileno(), target.fileno(), 1)
+            copy_file_range(source.fileno(), target.fileno(), 1)
         pair.primary.wait_for("disk-failed")
 
 

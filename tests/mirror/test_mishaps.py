@@ -26,7 +26,7 @@ import pytest
 from farmd.base.files.handles import scoped
 from tests.mirror.support.certificates import make_credentials
 from tests.mirror.support.memory import preload_library
-from tests.mirror.support.operations import name_fd
+from tests.mirror.support.operations import copy_file_range, name_fd
 from tests.mirror.support.pair import EngineError, EngineProcess, Pair, connected
 from tests.mirror.support.trees import differences
 from tests.mirror.support.writing import until
@@ -103,7 +103,7 @@ def test_the_source_of_a_running_replica_is_removed(
     (pair.mount / "new").touch()
     with source.open("rb") as old, (pair.mount / "saved").open("wb") as saved, ThreadPoolExecutor() as threads:
         mishaps.order(pair.primary, "copy_file_range", LATE)
-        copying = threads.submit(lambda: [os.copy_file_range(old.fileno(), saved.fileno(), 4096) for _ in range(2)])
+        copying = threads.submit(lambda: [copy_file_range(old.fileno(), saved.fileno(), 4096) for _ in range(2)])
         mishaps.wait()
         source.unlink() if how == "unlink" else (pair.mount / "new").replace(source)
         _ends_with_the_peer(pair, copying)

@@ -21,7 +21,15 @@ from farmd.base.files.durable import exchange
 from farmd.base.files.handles import scoped
 from farmd.files.copying.native import excludes
 from tests.checksum.rig import disk
-from tests.mirror.support.operations import BEYOND, Actor, Planner, compare_with_plain, name_fd, prepare
+from tests.mirror.support.operations import (
+    BEYOND,
+    Actor,
+    Planner,
+    compare_with_plain,
+    copy_file_range,
+    name_fd,
+    prepare,
+)
 from tests.mirror.support.pair import DEADLINE_S, EngineError, Pair
 from tests.mirror.support.trees import differences
 
@@ -96,7 +104,7 @@ def test_a_write_beyond_any_file_hurts_nobody_else(joined: bool) -> None:
                 with pytest.raises(OSError, match="File too large"):
                     os.posix_fallocate(file.fileno(), beyond, 4096)
                 with pytest.raises(OSError, match="File too large"):
-                    os.copy_file_range(source.fileno(), file.fileno(), 1, 0, beyond)
+                    copy_file_range(source.fileno(), file.fileno(), 1, 0, beyond)
         (pair.mount / "other").write_text("goes on")
         if joined:
             pair.await_acks()

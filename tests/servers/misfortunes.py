@@ -10,6 +10,7 @@ import tempfile
 from functools import partial
 from pathlib import Path
 
+from farmd.base import libc
 from farmd.host.net import ethtool
 from farmd.lab import netns
 
@@ -149,7 +150,7 @@ def frozen(lab, node, unit):
         assert pids, f"{unit} does not run on {node}"
         for pid in pids:
             with contextlib.suppress(*_GONE):
-                handle = os.pidfd_open(pid)
+                handle = libc.pidfd_open(pid)
                 thaw.callback(os.close, handle)
                 thaw.callback(_send, handle, signal.SIGCONT)
                 _send(handle, signal.SIGSTOP)
@@ -203,7 +204,7 @@ def _move(pids, group):
 
 def _send(handle, number):
     with contextlib.suppress(ProcessLookupError):
-        signal.pidfd_send_signal(handle, number)
+        libc.pidfd_send_signal(handle, number)
 
 
 def _descriptor_limit(pid):

@@ -28,6 +28,7 @@ from pathlib import Path
 from typing import Any
 
 from farmd._checksum import ffi, lib
+from farmd.base import libc
 from farmd.base.errors import FarmError
 from farmd.base.files.handles import scoped
 from farmd.base.findings.catalogue.resync import (
@@ -199,7 +200,7 @@ class ChecksumRun:
         self._options = options
         self._progress = ffi.new("struct checksum_progress *")
         self._progress.rate_bytes_s = options.rate_bytes_s
-        self._report = os.fdopen(os.memfd_create("farmd-findings"), "r+b", buffering=0)
+        self._report = os.fdopen(libc.memfd_create("farmd-findings"), "r+b", buffering=0)
         """The findings. They are kept in memory, because a run must also work while the disk under /tmp is full."""
 
     def source(self, in_fd: int, out_fd: int) -> PassProgress:

@@ -96,7 +96,7 @@ def _run(command: str, place: Path) -> str:
     environment = {"PATH": os.environ.get("PATH", os.defpath), "LANG": "C.UTF-8", "FARMD_PATH": str(place)}
     argv, environment = shell.invocation(command, environment)
     # Not a pipe: a program that the command leaves running would keep that open.
-    with scoped(os.memfd_create("output")) as output:
+    with scoped(libc.memfd_create("output")) as output:
         process = subprocess.Popen(
             argv,
             stdin=subprocess.DEVNULL,

@@ -71,6 +71,12 @@ def _checked(code: int) -> int:
     return code
 
 
+def copy_file_range(source: int, target: int, size: int, *offsets: int) -> int:
+    """`os.copy_file_range`, which not every build of Python has."""
+    start, offset = [ctypes.byref(ctypes.c_int64(place)) for place in offsets] or (None, None)
+    return _checked(_libc.copy_file_range(source, start, target, offset, ctypes.c_size_t(size), 0))
+
+
 def name_fd(fd: int, path: bytes) -> None:
     """Give the open file a name. Not `os.link`: that does not follow the link in /proc, whatever it is told."""
     follow = 0x400
@@ -256,7 +262,7 @@ class Actor:
 
     def _copy(self, source: int, target: int, start: int, offset: int, size: int) -> int:
         try:
-            return os.copy_file_range(self._fds[source], self._fds[target], size, start, offset)
+            return copy_file_range(self._fds[source], self._fds[target], size, start, offset)
         except OSError as error:
             # The kernel refuses a negative start without asking the mirror. On ext4 it checks the target's end first.
             if start < 0 and error.errno == errno.EFBIG:

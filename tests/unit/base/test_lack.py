@@ -14,6 +14,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from farmd.base import libc
 from farmd.base.errors import KernelError
 from farmd.base.findings.catalogue.system import CGROUP_NOT_LISTED
 from farmd.host import cgroups, processes
@@ -82,7 +83,8 @@ def test_a_kill_outlasts_a_passing_lack_and_fails_in_a_long_one(
 def test_the_end_of_a_process_is_noticed_after_a_passing_lack(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(processes, "_AGAIN_S", 0.05)
     with subprocess.Popen(["true"]) as process:
-        monkeypatch.setattr(os, "pidfd_open", Mock(side_effect=[LACK, os.pidfd_open(process.pid), ProcessLookupError]))
+        answers = [LACK, libc.pidfd_open(process.pid), ProcessLookupError]
+        monkeypatch.setattr(libc, "pidfd_open", Mock(side_effect=answers))
         asyncio.run(asyncio.wait_for(processes.end_of(process.pid), 10))
 
 

@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any
 
+from farmd.base import libc
 from farmd.base.errors import reason_and_file
 from farmd.base.files.handles import scoped
 from farmd.base.privacy import private
@@ -49,7 +50,7 @@ def run_shown(argv: Sequence[str], timeout_s: float, show: Callable[[str], None]
     Return "" on success, or else how it has failed. It is killed after `timeout_s`.
     """
     # Not a pipe: a program that the command leaves running would keep that open.
-    with scoped(os.memfd_create("output")) as file:
+    with scoped(libc.memfd_create("output")) as file:
         try:
             process = subprocess.Popen(
                 argv, stdin=subprocess.DEVNULL, stdout=file, stderr=file, start_new_session=True, **options

@@ -13,6 +13,7 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
+from farmd.base import libc
 from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, TimedOut, reason
 from farmd.base.findings.catalogue.replica import DATA_PATH_FAILED, DATA_PATH_NOT_STARTED, SEE_LOG
 from farmd.base.findings.finding import reworded
@@ -49,7 +50,7 @@ class ChildProcess:
         self._reader = asyncio.create_task(self._forward_events())
         self._reaped = asyncio.Event()
         self._watchdog = asyncio.create_task(self._keep_running())
-        ending = os.pidfd_open(process.pid)
+        ending = libc.pidfd_open(process.pid)
         asyncio.get_running_loop().add_reader(ending, self._reap, ending)
 
     @classmethod

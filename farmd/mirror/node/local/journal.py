@@ -16,6 +16,7 @@ import threading
 from contextlib import ExitStack
 from pathlib import Path
 
+from farmd.base import libc
 from farmd.base.errors import writing
 from farmd.base.files.durable import sync_folder
 from farmd.files.copying.beneath import file_systems, sync_each
@@ -207,7 +208,7 @@ def as_memory_file(meta: Meta) -> int:
     If the JSON is too long for a frame, the file says "everything" instead.
     """
     text = json.dumps(meta)
-    fd = os.memfd_create("farmd-bitmap")
+    fd = libc.memfd_create("farmd-bitmap")
     with os.fdopen(os.dup(fd), "w") as file:
         file.write(text if len(text) <= MAX_META else '{"everything": true}')
     os.lseek(fd, 0, os.SEEK_SET)

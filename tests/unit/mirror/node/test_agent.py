@@ -21,6 +21,7 @@ from unittest.mock import AsyncMock, MagicMock, Mock, patch
 
 import pytest
 
+from farmd.base import libc
 from farmd.base.errors import FarmError, KernelError, PeerError, Refused
 from farmd.base.files.handles import scoped
 from farmd.base.findings.catalogue.agent import (
@@ -233,7 +234,7 @@ async def test_each_order_gets_its_own_descriptors_when_the_child_reads_many_at_
     listening = asyncio.create_task(line.listen(print))
     wanted = [[], [0], [], [1, 2], [3], []]
     with theirs, contextlib.ExitStack() as stack:
-        files = [stack.enter_context(scoped(os.memfd_create("sized"))) for _ in range(4)]
+        files = [stack.enter_context(scoped(libc.memfd_create("sized"))) for _ in range(4)]
         for size, fd in enumerate(files):
             os.ftruncate(fd, size)
         asked = asyncio.gather(
