@@ -23,8 +23,6 @@ LOCK = Path(__file__).with_name("requirements.lock")
 DEVELOPMENT = Path(__file__).with_name("development.lock")
 BUILDING = Path(__file__).with_name("building.lock")
 _BUILD_TOOLS = ("pip", "setuptools", "cffi", "editables", "hatchling")
-_NOT_NEWER = ("typer<0.29",)
-"""From 0.29 on Typer reads arguments with pydantic, which doubles the time that each `farmctl` takes."""
 
 
 def main() -> None:
@@ -51,7 +49,7 @@ def _resolve(pins: Iterable[str], *more: str) -> dict[str, Any]:
     """What farmd and `more` need. A package among `pins` gets that version."""
     with tempfile.NamedTemporaryFile("w") as constraints:
         print(*pins, sep="\n", file=constraints, flush=True)
-        return _wheels("--no-build-isolation", "--constraint", constraints.name, *_NOT_NEWER, *more, str(ROOT))
+        return _wheels("--no-build-isolation", "--constraint", constraints.name, *more, str(ROOT))
 
 
 def _wheels(*arguments: str) -> dict[str, Any]:

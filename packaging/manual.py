@@ -64,8 +64,8 @@ def main() -> None:
     if arguments.check:
         _check()
     if arguments.site:
-        build = ["build", "--quiet", "-f", ROOT / "packaging" / "mkdocs.yml", "-d", arguments.site.resolve() / "html"]
-        subprocess.run([sys.executable, "-m", "mkdocs", *build], check=True)
+        settings, site = ROOT / "packaging" / "mkdocs.yml", arguments.site.resolve() / "html"
+        subprocess.run([sys.executable, "-m", "mkdocs", "build", "--quiet", "-f", settings, "-d", site], check=True)
 
 
 def _check() -> None:

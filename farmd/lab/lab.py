@@ -17,6 +17,7 @@ from dataclasses import asdict, dataclass, replace
 from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
+from typing import Any
 
 from farmd.base.files.durable import replace_file
 from farmd.base.findings.catalogue.lab import (
@@ -546,7 +547,12 @@ def _write_plan(plan: LabPlan) -> None:
 def _read_plan(like: LabPlan) -> LabPlan | None:
     try:
         fields = json.loads(_state_file(like).read_text())
-        kinds = {"profile": Profile, "delivery": Delivery, "attach_mode": AttachMode, "routing": Routing}
+        kinds: dict[str, Any] = {
+            "profile": Profile,
+            "delivery": Delivery,
+            "attach_mode": AttachMode,
+            "routing": Routing,
+        }
         fields = {key: tuple(value) if isinstance(value, list) else value for key, value in fields.items()}
         fields["network_managers"] = tuple(map(NetworkManager, fields.get("network_managers", ())))
         # A plan that an earlier release has stored lacks newer keys.

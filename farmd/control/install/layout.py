@@ -12,7 +12,7 @@ import shutil
 from enum import StrEnum
 from pathlib import Path
 
-PYTHONS = ("3.11", "3.12", "3.13", "3.14")
+PYTHONS = ("3.11", "3.12", "3.13", "3.14", "3.15")
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 """The kernel's and RPM's name, and Debian's."""
 HOME = Path("/usr/lib/farmd")
