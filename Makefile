@@ -1,13 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 # Everything a person types. Each target does its own set-up and may be run again at any time.
 
-# The system's own interpreter by default: wheels and C modules are then built for what servers run.
-PYTHON ?= /usr/bin/python3
 BIN := .venv/bin
 # Installs what `.ci/packages` names for the target that calls it.
-SETUP = PYTHON="$(PYTHON)" .ci/setup $@
+SETUP = .ci/setup $@
 # Runs a command to which the machine has no other programs than those.
-DECLARED = PYTHON="$(PYTHON)" $(BIN)/python -m tests.declared $@
+DECLARED = $(BIN)/python -m tests.declared $@
 C_FILES := $(wildcard ebpf/*.[ch] cext/*.[ch] cext/*/*.[ch] bench/*/*.[ch] tests/*/*.[ch] tests/*/support/*.c tests/native/shim/*/*.h)
 # Tests start farmd thousands of times. Without bytecode on disk, each start compiles it.
 unexport PYTHONDONTWRITEBYTECODE

@@ -2,7 +2,6 @@
 """A mirror's agent outlives an upgrade, and may then import new files beside the old ones that it has loaded."""
 
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -33,7 +32,7 @@ def test_an_old_agent_can_open_a_store_and_read_changed_settings_after_the_upgra
     old_code = next(tmp_path.glob("usr/lib/farmd/lib/*/site-packages"))
     settings = recordings.unpack(release, tmp_path) / "node1/var/lib/farmd/mirrors/db/mirror.toml"
 
-    command = [sys.executable, "-c", OLD_AGENT, ROOT, settings]
+    command = [recordings.PYTHON, "-c", OLD_AGENT, ROOT, settings]
     agent = subprocess.run(command, cwd=old_code, capture_output=True, text=True, check=False)
 
     assert agent.stderr == ""

@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from unittest.mock import patch
 
+from farmd.control.install import layout
 from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.netns import ProcessRole
@@ -36,13 +37,15 @@ def previous_release(folder: Path, commit: str = recordings.PREVIOUS) -> Path:
     subprocess.run(["dpkg-deb", "--extract", recordings.package(commit), folder], check=True)
     (folder / "farmd").symlink_to(next(folder.glob("usr/lib/farmd/lib/*/site-packages/farmd")))
     (folder / "farmd/interfaces").symlink_to(".")  # The lab starts farm-web by the name that it has now.
+    (folder / "usr/bin/python3").symlink_to(recordings.PYTHON)
     return folder
 
 
 @contextmanager
 def started_from(package: Path) -> Iterator[None]:
-    """What a lab starts meanwhile runs from another installation."""
-    with patch.dict(os.environ, PYTHONPATH=str(package)):
+    """What a lab starts meanwhile runs from an unpacked `previous_release`, with its own Python and libraries."""
+    python = str(layout.below(package, layout.PYTHON))
+    with patch.dict(os.environ, PYTHONPATH=str(package)), patch.object(sys, "executable", python):
         yield
 
 

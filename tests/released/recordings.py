@@ -26,6 +26,8 @@ FORMAT_5 = "43bfc5d9"
 FORMAT_6 = "7227c079"
 RECORDED = (FORMAT_2, FORMAT_3, FORMAT_4, FORMAT_5, FORMAT_6)
 """What these have stored opens for ever. Format 1 has other files: see `test_first_release`."""
+PYTHON = "/usr/bin/python3"
+"""What the packages of releases run on. They need not know the Python of the tests."""
 UPGRADABLE = RECORDED[-1:]
 """The releases whose clusters are upgraded while they serve."""
 PREVIOUS = RECORDED[-1]

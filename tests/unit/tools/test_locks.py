@@ -72,6 +72,7 @@ def test_setup_keeps_to_the_lock_or_warns_at_each_run(tmp_path: Path, has_lock: 
     files = {
         ".ci/setup": (ROOT / ".ci/setup").read_text().replace("\ninstall_packages\n", "\n"),  # Not apt.
         ".venv/bin/python": f"#!/bin/sh\n{pip}\n",
+        ".python-version": (ROOT / ".python-version").read_text(),
         "packaging/development.lock": "",
         **dict.fromkeys(("pyproject.toml", "cext", "ebpf", "farmd/cluster/filter/farm.bpf.o"), ""),
     }
