@@ -205,7 +205,7 @@ def _walk(command: Any, parent: Any, name: str) -> Iterator[Command]:
     if parent is None or not inner:
         own = [one for one in command.get_params(context) if parent is None or one.name not in _GLOBAL_OPTIONS]
         records = [record for one in own if (record := one.get_help_record(context))]
-        usage = " ".join([name, *command.collect_usage_pieces(context)]).translate({ord("{"): "", ord("}"): ""})
+        usage = " ".join([name, *command.collect_usage_pieces(context)])
         text = "\n\n".join(inspect.cleandoc(part or "") for part in (command.help, parent and command.epilog))
         yield Command(name, usage, [part for part in text.split("\n\n") if part.strip()], records)
     for word, each in inner.items():

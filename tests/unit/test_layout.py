@@ -278,7 +278,8 @@ def _is_called(path: Path, function: str) -> bool:
 def test_every_public_function_has_a_caller_in_the_product() -> None:
     """What only tests call lives in `tests/`. The lab is a tool of theirs."""
     used = _used_in_the_product()
-    foreign = {"asyncio.Protocol", "H11Protocol", "logging.Handler"}  # Their methods are called by libraries.
+    # Their methods are called by libraries.
+    foreign = {"asyncio.Protocol", "H11Protocol", "logging.Handler", "TyperArgument"}
     unused = [
         f"{_shown(path)}:{function.lineno} {function.name}"
         for path in PACKAGE

@@ -35,7 +35,11 @@ ServersOption = Annotated[
 ]
 PackageOption = Annotated[
     list[str] | None,
-    typer.Option("--package", help="With --servers: install on them a package of Debian's, or a .deb file; repeatable"),
+    typer.Option(
+        "--package",
+        metavar="NAME|FILE",
+        help="With --servers: install on them a package of Debian's, or a .deb file; repeatable",
+    ),
 ]
 DebianOption = Annotated[
     list[int] | None,
@@ -47,7 +51,11 @@ ContainersOption = Annotated[
 ]
 ManagerOption = Annotated[
     list[NetworkManager] | None,
-    typer.Option("--network-manager", help="With --servers: they configure their own network; repeat it to mix"),
+    typer.Option(
+        "--network-manager",
+        metavar="|".join(NetworkManager),
+        help="With --servers: they configure their own network; repeat it to mix",
+    ),
 ]
 ProfileOption = Annotated[
     Profile, typer.Option("--profile", help="Without a majority of nodes: exclusive serves nobody, available goes on")
@@ -188,7 +196,7 @@ def add(
     session: Session,
     name: NameOption = "lab",
     package: Annotated[
-        list[Path] | None, typer.Option("--package", help="Install this .deb file on it; repeatable")
+        list[Path] | None, typer.Option("--package", metavar="FILE", help="Install this .deb file on it; repeatable")
     ] = None,
 ) -> None:
     """Add a fresh server to a lab of whole servers.

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Annotated, Any
 
 import typer
-from typer.core import TyperCommand
+from typer.core import TyperArgument, TyperCommand
 
 from farmd.base.findings.catalogue.usage import BAD_AFFINITY, COMMAND_IS_FOR_ONE_NODE, COMMAND_IS_LOCAL
 from farmd.interfaces.cli.consent import PlanShown, TerminalConsenter
@@ -61,6 +61,18 @@ _AcceptCodesOption = Annotated[
 ]
 
 
+class _PlainArgument(TyperArgument):
+    """An argument that the help shows by its `metavar` alone, as the manual does: no Python type, no more brackets."""
+
+    def get_usage_pieces(self, ctx: Any) -> list[str]:
+        """Return the argument's part of the usage line."""
+        name = self.display_name_raw
+        return [name if self.required or name.startswith("[") else f"[{name}]"]
+
+    def display_type_rich(self, ctx: Any) -> None:
+        """Show no type."""
+
+
 def add_verb(app: typer.Typer, function: Callable[..., None], **listing: Any) -> None:
     """Register `function` as a command of the Typer `app`, with the global options beside its own.
 
@@ -83,6 +95,12 @@ def add_verb(app: typer.Typer, function: Callable[..., None], **listing: Any) ->
 
     class VerbCommand(TyperCommand):
         """A Typer command that accepts units and optional values for seconds."""
+
+        def __init__(self, *positional: Any, **named: Any) -> None:
+            super().__init__(*positional, **named)
+            for parameter in self.params:
+                if isinstance(parameter, TyperArgument):  # Typer takes no class for arguments.
+                    parameter.__class__ = _PlainArgument
 
         def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
             """Parse `args` after converting durations to seconds."""

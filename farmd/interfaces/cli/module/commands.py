@@ -168,7 +168,9 @@ def resume(session: Session, module: ModuleArgument) -> None:
 def boot(
     session: Session,
     module: ModuleArgument,
-    policy: Annotated[BootPolicy, typer.Argument(help="auto: the module starts if it ran before")],
+    policy: Annotated[
+        BootPolicy, typer.Argument(metavar="on|off|auto", help="auto: the module starts if it ran before")
+    ],
 ) -> None:
     """Choose whether a module starts when this node does.
 
