@@ -11,7 +11,7 @@ import tempfile
 import zipfile
 from pathlib import Path
 
-from targets import PYTHONS, is_needed, pip_options
+from targets import PYTHONS, is_needed, marker, pip_options
 
 LOCK = Path(__file__).with_name("requirements.lock")
 
@@ -78,5 +78,7 @@ def _name(wheel: str) -> str:
 def _download(pins: list[str], python: str, architecture: str, folder: Path) -> None:
     pip = [sys.executable, "-m", "pip", "download", "-qq", "--no-deps", "--require-hashes", "--dest", str(folder)]
     with tempfile.NamedTemporaryFile("w") as lock:
-        print(*(pin for pin in pins if is_needed(pin, python)), sep="\n", file=lock, flush=True)
+        # Without the markers: pip would judge them by its own Python.
+        needed = (pin.replace(marker(pin), "") for pin in pins if is_needed(pin, python))
+        print(*needed, sep="\n", file=lock, flush=True)
         subprocess.run([*pip, *pip_options(python, architecture), "-r", lock.name], check=True)

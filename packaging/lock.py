@@ -12,6 +12,7 @@ import json
 import subprocess
 import sys
 import tempfile
+import tomllib
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
@@ -22,6 +23,7 @@ ROOT = Path(__file__).parents[1]
 LOCK = Path(__file__).with_name("requirements.lock")
 DEVELOPMENT = Path(__file__).with_name("development.lock")
 BUILDING = Path(__file__).with_name("building.lock")
+_PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 _BUILD_TOOLS = ("pip", "setuptools", "cffi", "editables", "hatchling")
 
 
@@ -49,12 +51,13 @@ def _resolve(pins: Iterable[str], *more: str) -> dict[str, Any]:
     """What farmd and `more` need. A package among `pins` gets that version."""
     with tempfile.NamedTemporaryFile("w") as constraints:
         print(*pins, sep="\n", file=constraints, flush=True)
-        return _wheels("--no-build-isolation", "--constraint", constraints.name, *more, str(ROOT))
+        return _wheels("--constraint", constraints.name, *more, *_PROJECT["dependencies"])
 
 
 def _wheels(*arguments: str) -> dict[str, Any]:
-    """The files that pip would download, by `NAME==VERSION`."""
-    pip = [sys.executable, "-m", "pip", "install", "--quiet", "--dry-run", "--ignore-installed", "--report", "-"]
+    """The files that pip would download, by `NAME==VERSION`. It runs on the oldest Python, which needs the most."""
+    pip = [sys.executable, "-m", "pip", "--python", f"/usr/bin/python{PYTHONS[0]}"]
+    pip += ["install", "--quiet", "--dry-run", "--ignore-installed", "--report", "-"]
     report = json.loads(subprocess.run([*pip, *arguments], stdout=subprocess.PIPE, check=True).stdout)
     downloads = [item for item in report["install"] if "archive_info" in item["download_info"]]
     return {"{name}=={version}".format_map(item["metadata"]): item["download_info"] for item in downloads}

@@ -9,7 +9,6 @@ import os
 import re
 import shutil
 import subprocess
-import sys
 import tomllib
 
 import pytest
@@ -19,7 +18,7 @@ from farmd.lab.plan import GATEWAY, VIP
 from tests.acceptance.visitors import AS_INSTALLED, Visitors
 from tests.servers.database import lose_power
 from tests.servers.documents import ROOT, blocks, recipe
-from tests.servers.installing import NODES, must
+from tests.servers.installing import NODES, download_for_pipx, must
 from tests.servers.terminal import follow, type_in
 from tests.support.authority import authority
 
@@ -132,10 +131,7 @@ def test_pipx_compiles_a_clone_into_a_node_that_serves(make_servers, tmp_path):
     """The server reaches no index, so the page's Debian packages are on its disk, and the wheels in a folder."""
     steps = recipe(OTHER_WAYS, "pipx install")
     tools = tomllib.loads((ROOT / "pyproject.toml").read_text())["build-system"]["requires"]
-    download = [sys.executable, "-m", "pip", "-qq", "download", "--only-binary=:all:", "--python-version=3.13"]
-    download += ["--dest", tmp_path / "wheels"]
-    subprocess.run([*download, "--no-deps", "-r", ROOT / "packaging/requirements.lock"], check=True)
-    subprocess.run([*download, "pip", *tools], check=True)
+    download_for_pipx(tmp_path / "wheels", *tools)
     subprocess.run(["git", "clone", "--quiet", "--depth=1", f"file://{ROOT}", tmp_path / "farmd"], check=True)
     lab = bare_servers(make_servers, 1, steps.splitlines()[0].split()[2:])
     shutil.copytree(tmp_path, lab.server("node1").path("/path/to"))

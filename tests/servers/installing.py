@@ -4,6 +4,9 @@
 from __future__ import annotations
 
 import re
+import subprocess
+import sys
+from pathlib import Path
 
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
@@ -39,3 +42,14 @@ def assert_served_by(lab: Lab, nodes: list[str]) -> None:
         return {lab.exec("client1", [*curl, client]).stdout.strip() for client in clients}
 
     Farm(lab).wait(f"clients reach {nodes}", lambda: answers() == set(nodes), seconds=60)
+
+
+def download_for_pipx(folder, *more):
+    """Put into `folder` the locked wheels for Debian 13's Python, pip, and `more` with what those need."""
+    download = [sys.executable, "-m", "pip", "-qq", "download", "--only-binary=:all:", "--python-version=3.13"]
+    download += ["--dest", folder]
+    lock = Path(__file__).parents[2] / "packaging/requirements.lock"
+    # Without the markers, which pip would judge by its own Python.
+    pins = [line.split()[0] for line in lock.read_text().splitlines()[1:]]
+    subprocess.run([*download, "--no-deps", *pins], check=True)
+    subprocess.run([*download, "pip", *more], check=True)

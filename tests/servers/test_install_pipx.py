@@ -4,8 +4,6 @@
 from __future__ import annotations
 
 import shutil
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -13,7 +11,7 @@ import pytest
 from farmd.lab.lab import Lab
 from farmd.lab.plan import VIP
 from tests.servers.conftest import MakeServers
-from tests.servers.installing import NODES, assert_served_by, form, must
+from tests.servers.installing import NODES, assert_served_by, download_for_pipx, form, must
 
 pytestmark = pytest.mark.lab
 
@@ -26,10 +24,7 @@ FARMCTL = "~/.local/bin/farmctl"
 def lab(module_servers: MakeServers, package: Path, tmp_path_factory: pytest.TempPathFactory) -> Lab:
     """The servers have no network to the outside, so the locked wheels are brought to them."""
     folder = tmp_path_factory.mktemp("from")
-    pip = [sys.executable, "-m", "pip", "-qq"]
-    wheels = ["--no-deps", "--only-binary=:all:", "--python-version=3.13", "--dest", folder / "wheels"]
-    subprocess.run([*pip, "download", *wheels, "-r", ROOT / "packaging/requirements.lock"], check=True)
-    subprocess.run([*pip, "download", *wheels, "pip"], check=True)
+    download_for_pipx(folder / "wheels")
     shutil.copy(max(package.parent.glob("farmd-*.whl"), key=lambda path: path.stat().st_mtime), folder)
     lab = module_servers(2, clients=1, debian=(13,), packages=("pipx",))
     for node in NODES:
