@@ -67,7 +67,7 @@ _NAME_IN_DIRENT = 19
 
 def _checked(code: int) -> int:
     if code < 0:
-        raise OSError(ctypes.get_errno(), "")
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
     return code
 
 
