@@ -196,12 +196,17 @@ class ProxyRig:
         """Who answers so many requests, one after the other."""
         return Counter([(await self.ask(*request, **options)).node for _ in range(count)])
 
-    def close(self):
-        for listener in self.listeners.values():
-            listener.close()
+    async def aclose(self):
         if hasattr(self, "haproxy"):
             os.killpg(self.haproxy.pid, signal.SIGKILL)
             self.haproxy.wait()
+        # asyncio leaks a connection if its server closes in the turn after the accept.
+        for listener in self.listeners.values():
+            for listening in listener.sockets:
+                asyncio.get_running_loop().remove_reader(listening.fileno())
+        await asyncio.sleep(0)
+        for listener in self.listeners.values():
+            listener.close()
 
     def seen(self, method, path):
         """How often each node's application has got this request."""
@@ -222,7 +227,7 @@ async def proxy_rig():
             with patch("farmd.host.systemd.begin_reload", rig.reload):
                 yield rig
         finally:
-            rig.close()
+            await rig.aclose()
             # The thread of a cancelled step goes on, and may still write into the folder.
             loop.set_default_executor(ThreadPoolExecutor())
             await asyncio.to_thread(threads.shutdown)

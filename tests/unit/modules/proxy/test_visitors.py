@@ -5,7 +5,7 @@ import asyncio
 import random
 import secrets
 from collections import Counter
-from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, closing, suppress
 from dataclasses import dataclass, field
 
 import pytest
@@ -81,7 +81,9 @@ class Cluster:
 @asynccontextmanager
 async def chat_cluster(settings=""):
     async with proxy_rig() as first, AsyncExitStack() as stack:
-        rigs = [first, *(stack.enter_context(closing(ProxyRig(first.folder / node))) for node in NODES[1:])]
+        rigs = [first]
+        for node in NODES[1:]:
+            rigs.append(await stack.enter_async_context(aclosing(ProxyRig(first.folder / node))))
         chats = {node: Chat(node) for node in NODES}
         port = module_values(MODULES["chat"])["site"]["port"]
         for number, (node, rig) in enumerate(zip(NODES, rigs, strict=True)):
