@@ -50,6 +50,6 @@ def download_for_pipx(folder, *more):
     download += ["--dest", folder]
     lock = Path(__file__).parents[2] / "packaging/requirements.lock"
     # Without the markers, which pip would judge by its own Python.
-    pins = [line.split()[0] for line in lock.read_text().splitlines()[1:]]
-    subprocess.run([*download, "--no-deps", *pins], check=True)
+    pins = re.sub(r' ; python_version < "[\d.]+"', "", lock.read_text())
+    subprocess.run([*download, "--no-deps", "--require-hashes", "-r", "/dev/stdin"], input=pins.encode(), check=True)
     subprocess.run([*download, "pip", *more], check=True)
