@@ -10,7 +10,6 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from functools import partial
-from select import select
 
 import pytest
 
@@ -30,6 +29,7 @@ from tests.lab.filters import filters_of
 from tests.lab.reloads import reload, replaced, rewrite, wait_in_force
 from tests.lab.traffic import PATIENCE_S
 from tests.support.lab.faults import NODES, part_pid
+from tests.support.readable import readable
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
@@ -243,8 +243,8 @@ def test_the_deadline_of_a_drain_resets_clients_that_only_wait(
         reload(farm, NODES)
         draining.result()
         assert f"node2 has cut {there} connections" in capsys.readouterr().err
-        farm.wait("node2's clients are reset", lambda: len(select(waiting, [], [], 0)[0]) == there, seconds=PATIENCE_S)
-        for one in select(waiting, [], [], 0)[0]:
+        farm.wait("node2's clients are reset", lambda: len(readable(waiting, 0)) == there, seconds=PATIENCE_S)
+        for one in readable(waiting, 0):
             with pytest.raises(ConnectionResetError):
                 one.recv(1)
         assert "cut after 10 s" in farm.lab.api("node3").leave(within_s=30).data["text"]

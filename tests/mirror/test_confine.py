@@ -14,7 +14,6 @@ import logging.handlers
 import os
 import queue
 import re
-import select
 import signal
 import stat
 import subprocess
@@ -26,6 +25,7 @@ import pytest
 from farmd.base.files.handles import scoped
 from farmd.mirror.datapath.confine import pipe_to_log, start_in_pid_namespace
 from farmd.mirror.node.local.child import ChildProcess
+from tests.support.readable import readable
 
 pytestmark = pytest.mark.root
 
@@ -326,14 +326,14 @@ def test_an_agents_child_has_its_own_processes_and_ends_with_them(
             entering = await asyncio.create_subprocess_exec(*command, stdout=writing)
             os.close(writing)
             assert await entering.wait() == 0
-            assert select.select([forked], [], [], 0)[0] == []
+            assert readable([forked], 0) == []
             if how != "its agent ends it":
                 os.kill(child.pid, signal.SIGSTOP if how == "it hangs" else signal.SIGTERM)
             if how == "SIGTERM":
-                assert select.select([forked], [], [], 30)[0] == [forked]
+                assert readable([forked], 30) == [forked]
         finally:
             await child.end()
-        assert select.select([forked], [], [], 0)[0] == [forked], "a process of its namespace still has the pipe"
+        assert readable([forked], 0) == [forked], "a process of its namespace still has the pipe"
         with pytest.raises(ProcessLookupError):  # not even as a zombie
             os.kill(child.pid, 0)
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import errno
 import os
-import select
 import signal
 import socket
 import subprocess
@@ -30,6 +29,7 @@ from tests.mirror.support.pair import MIRROR, EngineError, EngineProcess, Pair, 
 from tests.mirror.support.power import Disk
 from tests.mirror.support.trees import differences
 from tests.mirror.support.writing import until
+from tests.support.readable import readable
 
 pytestmark = pytest.mark.root
 IP_MINTTL = 21
@@ -339,7 +339,7 @@ def test_a_change_waits_until_its_event_is_confirmed(tmp_path: Path) -> None:
     try:
         writer = Writer(mount / "changed")
         writer.start()
-        assert select.select([fs], [], [], 30)[0]
+        assert readable([fs], 30)
         first = fs.events()[0]
         assert first.waits
         assert [(mount / "before").read_text() for _ in range(100)] == ["here"] * 100
@@ -370,9 +370,9 @@ def waiting_for_second_event(folder: Path, command: str) -> Iterator[MirrorFileS
     fs = MirrorFileSystem(MountSettings(backing, mount))
     with subprocess.Popen([verb, *(mount / name for name in names)], stderr=subprocess.DEVNULL):
         try:
-            assert select.select([fs], [], [], 30)[0]
+            assert readable([fs], 30)
             fs.confirm(fs.events()[-1].number)
-            assert select.select([fs], [], [], 30)[0]
+            assert readable([fs], 30)
             yield fs
         finally:
             fs.unmount(force=True)
@@ -391,7 +391,7 @@ def test_a_change_whose_second_event_is_never_confirmed_is_not_made(tmp_path: Pa
 def test_a_change_that_a_forced_unmount_ends_is_no_failure_of_the_disk(tmp_path: Path, command: str) -> None:
     with waiting_for_second_event(tmp_path, command) as fs:
         fs.unmount(force=True)
-        while select.select([fs], [], [], 0.5)[0]:
+        while readable([fs], 0.5):
             for event in fs.events():
                 assert event.kind is not EventKind.DISK_FAILED
                 fs.confirm(event.number)

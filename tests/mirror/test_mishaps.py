@@ -8,7 +8,6 @@ import errno
 import mmap
 import os
 import resource
-import select
 import shutil
 import socket
 import struct
@@ -30,6 +29,7 @@ from tests.mirror.support.operations import copy_file_range, name_fd
 from tests.mirror.support.pair import EngineError, EngineProcess, Pair, connected
 from tests.mirror.support.trees import differences
 from tests.mirror.support.writing import until
+from tests.support.readable import readable
 
 pytestmark = pytest.mark.root
 LATE = 0
@@ -284,7 +284,7 @@ def _carry_slowly(primary: socket.socket, secondary: socket.socket) -> None:
     """A network that brings the secondary at most 1.3 MB a second, until one end closes."""
     with primary, secondary, suppress(OSError):
         while True:
-            for source in select.select([primary, secondary], [], [])[0]:
+            for source in readable([primary, secondary]):
                 if not (data := source.recv(1 << 16)):
                     return
                 (secondary if source is primary else primary).sendall(data)

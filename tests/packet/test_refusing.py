@@ -3,7 +3,6 @@
 
 import itertools
 import random
-import select
 import socket
 import struct
 import time
@@ -25,6 +24,7 @@ from farmd.daemon.network.clients import limit_refusals
 from farmd.model.network.networks import pack_network
 from farmd.model.refusals import ConnectionLimits
 from tests.packet.rig import CLIENT4, CLIENT6, CLIENT_MAC, NODE4, NODE_MAC, VIP4, VIP6, Rig, expect
+from tests.support.readable import readable
 
 pytestmark = pytest.mark.root
 
@@ -237,7 +237,7 @@ def test_a_real_client_beyond_its_limit_waits_until_one_of_its_connections_ends(
         third.setblocking(False)
         third.connect_ex((vip, 80))
         while wired.counted(rule, "drop-over-limit") == refused:
-            assert not select.select([listener], [], [], 0.01)[0]
+            assert not readable([listener], 0.01)
         clients[1].send(b"?")
         assert served[1].recv(1) == b"?"
 

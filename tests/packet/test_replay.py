@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import select
 import socket
 import time
 from collections.abc import Iterator
@@ -26,6 +25,7 @@ from farmd.model.network.rules import Affinity
 from tests.native.buckets import bucket_of
 from tests.packet.rig import CLIENT4, CLIENT6, CLIENT_MAC, KEY, TICK_S, VIP4, VIP6, VIRTUAL_MAC, Rig
 from tests.support.packet.decision import to_vip
+from tests.support.readable import readable
 
 pytestmark = pytest.mark.root
 
@@ -331,7 +331,7 @@ class TestGuard:
         client.send(syn(version, 5103))
         assert client.answers() == []
         assert rig.counted(rule, "drop-no-listener") == before + 2
-        assert select.select([guard.fileno()], [], [], 1)[0]
+        assert readable([guard.fileno()], 1)
         assert guard.alarms() == {rule}
         client.send(syn(version, 5104))
         assert guard.alarms() == set(), "once is enough"

@@ -7,7 +7,6 @@ node3 of an ordinary lab moves into a guest that runs on this machine's files. E
 from __future__ import annotations
 
 import json
-import select
 import shutil
 import socket
 import sys
@@ -28,6 +27,7 @@ from farmd.lab.lab import Lab
 from farmd.lab.plan import PORT_BY_CONNECTION, VIP, VIP6
 from tests.kernels.run import FOLDER, MODULES, find_kernel, run_in_guest
 from tests.lab.conftest import MakeFarm, module_farm  # noqa: F401
+from tests.support.readable import readable
 from tests.vms.guests import PATIENCE_S, wait
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(2 * PATIENCE_S)]
@@ -48,7 +48,7 @@ def tag_frames(has_ended: threading.Event) -> None:
         cable.bind(("eth0", 3))  # ETH_P_ALL
         trunk.bind(TRUNK)
         while not has_ended.is_set():
-            for source in select.select([cable, trunk], [], [], 1)[0]:
+            for source in readable([cable, trunk], 1):
                 frame = source.recv(65536)
                 if source is cable:
                     for card in CARDS:

@@ -6,7 +6,6 @@ What the target gets is applied by a confined process, as on a node."""
 from __future__ import annotations
 
 import os
-import select
 import shutil
 import socket
 import subprocess
@@ -30,6 +29,7 @@ from farmd.mirror.node.local.journal import as_memory_file
 from farmd.mirror.resync.log_resync import differences_by_path
 from tests.mirror.support.pair import DEADLINE_S, MIRROR, EngineProcess, Pair, connected
 from tests.mirror.support.trees import differences
+from tests.support.readable import readable
 
 
 def live_journal(path: Path, mirror: bytes) -> Bitmap:
@@ -93,7 +93,7 @@ class LogPair:
             self.patch(theirs, root, their_log or Bitmap())
             if before is not None:
                 # The target has said what its log has. Without that no failback begins, and nobody waits for its end.
-                assert select.select([ours], [], [], DEADLINE_S)[0]
+                assert readable([ours], DEADLINE_S)
                 before(self)
             self.primary.do("resync", ours.fileno(), stream.fileno(), **order, **self._pace)
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import json
 import os
-import select
 import signal
 import socket
 import subprocess
@@ -20,6 +19,7 @@ from farmd.base.errors import FarmError
 from farmd.base.net.rpc_format import answer_or_error, request_line
 from farmd.mirror.activitylog import journal_file
 from tests import forkserver
+from tests.support.readable import readable
 
 DEADLINE_S = 60.0
 MIRROR = bytes(range(16))
@@ -43,7 +43,7 @@ class EngineProcess:
 
     def _read(self, timeout_s: float) -> dict[str, Any] | None:
         while b"\n" not in self._unread:
-            if not select.select([self.control], [], [], timeout_s)[0]:
+            if not readable([self.control], timeout_s):
                 return None
             if not (data := self.control.recv(1 << 16)):
                 raise EngineError("the engine is gone")

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import json
 import os
-import select
 import subprocess
 from collections.abc import Callable
 from contextlib import suppress
@@ -20,6 +19,7 @@ from farmd.host.vips import watch
 from tests.support.host.watch import (
     descriptors,
 )
+from tests.support.readable import readable
 
 
 def test_the_picture_is_that_of_ip() -> None:
@@ -50,7 +50,7 @@ def test_a_change_is_told_at_once() -> None:
         for verb in ("add", "del"):
             watch.drain_changes(news)
             subprocess.run(["ip", "addr", verb, "192.0.2.77/32", "dev", "lo"], check=True)
-            assert select.select([news], [], [], 5)[0] == [news]
+            assert readable([news], 5) == [news]
     finally:
         news.close()
 

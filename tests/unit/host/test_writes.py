@@ -6,7 +6,6 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import select
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -19,6 +18,7 @@ from farmd.host import cgroups, settings_files, writes
 from farmd.host.cgroups import ControlGroup
 from farmd.host.writes import WriteScope
 from tests.support.host.cgroups import remove_group
+from tests.support.readable import readable
 
 
 @pytest.fixture
@@ -71,7 +71,7 @@ def test_the_watch_names_only_what_the_group_writes_outside(tmp_path: Path, grou
             (tmp_path / "other/a stranger's").write_text("1")
             service.stdin.write(b"\n")
 
-            assert select.select([watch.stdout], [], [], 30)[0]
+            assert readable([watch.stdout], 30)
             wanted = tmp_path / "other/wanted"
             assert json.loads(watch.stdout.readline()) == [str(wanted), wanted.stat().st_ino]
             watch.stdin.close()

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import asyncio
-import select
 import socket
 import struct
 import time
@@ -25,6 +24,7 @@ from farmd.cluster.protocol.values.messages import Fetch, Repeat, decode, encode
 from farmd.config.farm import reader
 from tests.support.cluster.formats import HEARTBEAT
 from tests.support.cluster.wire import A, B, channel, dropped, meet, opened
+from tests.support.readable import readable
 from tests.unit.alone import write_farm
 
 MS, S = 10**6, 10**9
@@ -86,7 +86,7 @@ def test_only_other_datagrams_wake_an_engine_that_dozes_and_then_all_come_in_ord
         receiver.doze(boot_ns(), may=True)
         before_ns = boot_ns()
         peer.send(theirs.seal(REPEAT, is_routine=True)[0])
-        assert select.select([transport.twin(transport.sockets[0])], [], [], 10)[0]
+        assert readable([transport.twin(transport.sockets[0])], 10)
         await asyncio.sleep(0.02)
         assert not woken.is_set()
         peer.send(theirs.seal(Fetch())[0])

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Which kept connections may be reset, judged on real sockets."""
 
-import select
 import socket
 from dataclasses import replace
 from ipaddress import ip_address
@@ -12,6 +11,7 @@ from farmd.cluster.balancing.leaving import LeaveReason, Trickle, is_at_rest, le
 from farmd.cluster.balancing.tallies import Symptom
 from farmd.host.net.socket_activity import activities
 from farmd.model.measured.traffic import ClientWait, SocketActivity
+from tests.support.readable import readable
 
 LOOPBACK = ip_address("127.0.0.83")
 
@@ -33,16 +33,16 @@ def listener():
 
 def test_what_the_application_has_not_accepted_or_read_is_unread(listener):
     with socket.create_connection(listener.getsockname()) as client:
-        select.select([listener], [], [])
+        readable([listener])
         assert activity(listener, only_unread=True).is_unread
         with listener.accept()[0] as server:
             assert activity(listener, only_unread=True) is None
             client.send(b"?")
-            select.select([server], [], [])
+            readable([server])
             assert activity(listener, only_unread=True).is_unread
             server.recv(1)
             client.close()
-            select.select([server], [], [])
+            readable([server])
             assert not activity(listener).is_unread
 
 

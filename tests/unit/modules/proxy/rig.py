@@ -9,7 +9,7 @@ import subprocess
 import tempfile
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager, closing, suppress
+from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from ipaddress import ip_address
 from pathlib import Path
@@ -67,6 +67,15 @@ def proxy_config(
     )
 
 
+@contextmanager
+def _aborted_if_cancelled(writer):
+    """`close` waits until all is sent, and the test's event loop would end before."""
+    try:
+        yield
+    except asyncio.CancelledError:
+        writer.transport.abort()
+
+
 @dataclass
 class Application:
     """Its answers name their node. /broken fails everywhere, and /slow waits for `slow_may_end`."""
@@ -83,7 +92,7 @@ class Application:
     slow_may_end: asyncio.Event = field(default_factory=asyncio.Event)
 
     async def serve(self, reader, writer):
-        with closing(writer), suppress(OSError, EOFError, asyncio.CancelledError):
+        with closing(writer), suppress(OSError, EOFError), _aborted_if_cancelled(writer):
             for earlier_requests in itertools.count():
                 line, headers = await read_head(reader)
                 if earlier_requests and self.ends_idle_connections:
