@@ -70,6 +70,7 @@ if TYPE_CHECKING:
     from farmd.model.restore import RestoreTaskData
     from farmd.model.storydata import StoryData, StoryList
     from farmd.model.sync import SyncData, SyncHistory, SyncJob
+    from farmd.model.tasks import PackagesData, TaskData
     from farmd.model.upload_folders import HeldDeletionData, KeptFilesData, UndeletedData
     from farmd.model.uploads import UploadedDeploymentData
 
@@ -638,6 +639,18 @@ class Client:
     def restore_task(self, restore: str, task: str) -> Answer[RestoreTaskData]:
         """Return the state of a task of the restore named `restore` on this node."""
         return self._call("GET", f"/v1/restores/{quote(restore, safe='')}/{task}", "RestoreTask")
+
+    def start_task(self, task: str, job: Mapping[str, Any]) -> Answer[TaskData]:
+        """Have this node begin the task `packages` or `database`. If one runs, the answer's `job` is empty."""
+        return self._call("PUT", f"/v1/tasks/{task}", "Task", {"job": job})
+
+    def task(self, task: str) -> Answer[TaskData]:
+        """Return the state of this node's latest task of the kind `task`."""
+        return self._call("GET", f"/v1/tasks/{task}", "Task")
+
+    def lacking_packages(self, names: Sequence[str] = ()) -> Answer[PackagesData]:
+        """Return which of the packages `names` this node lacks, and whether it is installing those of its modules."""
+        return self._call("POST", "/v1/lacking-packages", "LackingPackages", {"names": list(names)})
 
     def await_paths(self, paths: Sequence[str]) -> Answer[Operation]:
         """Keep the next new modules on this node from starting until the shared `paths` have a version."""

@@ -43,6 +43,7 @@ from farmd.daemon.modules.gaps import ModuleGaps
 from farmd.daemon.modules.manager import ModuleManager
 from farmd.daemon.modules.preparing.applications import ApplicationUnits
 from farmd.daemon.modules.preparing.libvirt_guests import LibvirtGuests
+from farmd.daemon.modules.preparing.packages import NodePackages
 from farmd.daemon.modules.preparing.secrets import ApplicationSecrets
 from farmd.daemon.modules.preparing.stacks import ComposeStacks
 from farmd.daemon.modules.proxied_turn import ProxiedTurn
@@ -86,6 +87,7 @@ from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.events import dated
 from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.daemon.runtime.tasks import NodeTasks
 from farmd.daemon.runtime.weights import OwnWeights
 from farmd.host.frames import reach
 from farmd.host.net import listeners
@@ -206,6 +208,9 @@ class LocalFarm:
         supervisors, holder = self._modules.supervisors, rolling.holder if rolling else lambda: ""
         daemon.add(ApplicationSecrets(config, engine, self._eligibility, nodes, supervisors, holder, emit))
         daemon.add(ApplicationUnits(config, emit))
+        daemon.add(tasks := NodeTasks(config.run_dir, daemon.launcher))
+        daemon.add(packages := NodePackages(config, tasks, emit))
+        self._modules.prerequisites.is_installing = lambda: packages.is_installing
         daemon.add(ModuleEverywhere(config, nodes))
         daemon.add(given_back := ServicesGivenBack(config, emit))
         given_back.prepare()

@@ -149,7 +149,7 @@ OTHER_ROUTES = {
         POST catalogue/{module}, POST checks, POST checkup, POST configuration/difference, POST container-data,
         POST container-needs, POST directories, POST directory-parents, POST guest-needs, POST join/members,
         POST join/reach, POST kept-services, POST mirror-plan, POST modules/{module}/change-plan, POST owner-ids,
-        POST new-standbys, POST spares/{module},
+        POST lacking-packages, POST new-standbys, POST spares/{module},
         POST packages, POST rolls/{roll}/check-script, POST upload-folders/kept, POST vip-survey""",
     "sign in and out": "POST sessions, DELETE session, POST openid, POST openid/session",
     "pass a request on": "POST nodes/{node}/{path}, PUT nodes/{node}/{path}, DELETE nodes/{node}/{path}",
@@ -165,7 +165,7 @@ OTHER_ROUTES = {
         PUT patch/jobs/{job}, DELETE patch/jobs/{job}, PUT restores/{restore}/{task}, PUT rolls/{roll},
         POST rolls/{roll}/end, POST rolls/{roll}/measure, POST rolls/{roll}/renew, POST rolls/{roll}/script,
         POST rolls/{roll}/stage, POST sync/jobs/{job}, POST units/{unit}/restart, POST upgrade/package,
-        POST upload-folders/refill, POST upload-folders/undelete""",
+        PUT tasks/{task}, POST upload-folders/refill, POST upload-folders/undelete""",
     "bring news from a node or a script": """
         POST accounts, POST blocks/news, POST configuration/lock, POST configuration/newest,
         POST configuration/take, PUT drain-owners/{member}, POST modules/{module}/backup-record,

@@ -14,15 +14,18 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from farmd.base.errors import ConfigError
-from farmd.config.app.values import APP_FILE, AppConfig, Timer, Worker
+from farmd.config.app.values import APP_FILE, DATABASE_PLACES, AppConfig, Timer, Worker
 from farmd.config.positions import EntryPart, ValidationError
 from farmd.config.toml_text import config_error, read_text
+from farmd.model.databases import Database, Product
 
 if TYPE_CHECKING:
-    from farmd.config.app.schema import AppFile, WorkerTable
+    from farmd.config.app.schema import AppFile, DatabasesTable, WorkerTable
 
 _HUEY = re.compile(r"\b(huey_consumer|run_huey)\b")
 """Huey's consumer finishes its job at SIGINT, and drops it at SIGTERM."""
+_KEYS_WITHOUT_EFFECT = {"mariadb": ("extensions",), "redis": ("extensions", "more", "adopt", "module")}
+_SERVERS_OWN = ("postgres", "template0", "template1", "mysql", "sys", "information_schema", "performance_schema")
 
 
 def load_app(folder: Path) -> AppConfig:
@@ -45,7 +48,7 @@ def parse_app(text: str, path: Path = Path(APP_FILE)) -> AppConfig:
     from farmd.config.schema_errors import read_shape
 
     file = read_shape(AppFile, text, path)
-    if errors := [*_key_errors(file)]:
+    if errors := [*_key_errors(file), *_database_errors(file), *_variable_errors(file)]:
         raise config_error(errors, text, path)
     return AppConfig(
         name=file.name,
@@ -60,7 +63,20 @@ def parse_app(text: str, path: Path = Path(APP_FILE)) -> AppConfig:
         environment=dict(file.environment),
         workers=tuple(_build_worker(name, table) for name, table in file.worker.items()),
         timers=tuple(Timer(name, table.command, table.schedule, table.timeout) for name, table in file.timer.items()),
+        https=file.https,
+        packages=tuple(dict.fromkeys(file.packages)),
+        databases=tuple(_build_database(file.name, Product(name), table) for name, table in file.databases.items()),
+        database_variables={Product(name): dict(table.variables) for name, table in file.databases.items()},
+        random_secrets=tuple(dict.fromkeys(file.random_secrets)),
     )
+
+
+def _build_database(application: str, product: Product, table: DatabasesTable) -> Database:
+    if product is Product.REDIS:
+        return Database(product)
+    # No application has an underscore in its name, so these belong to no other.
+    names = (table.adopt or application, *(f"{application}_{name}" for name in dict.fromkeys(table.more)))
+    return Database(product, names, tuple(dict.fromkeys(table.extensions)), bool(table.adopt), table.module)
 
 
 def _build_worker(name: str, table: WorkerTable) -> Worker:
@@ -96,10 +112,40 @@ def _key_errors(file: AppFile) -> Iterator[ValidationError]:
             yield ValidationError(("disposable", i), f'"{name}" is no folder', "Remove it.")
         elif any(Path(name).is_relative_to(folder) for folder in file.uploads):
             yield ValidationError(("disposable", i), f'"{name}" is among the uploads', "Remove it from one of the two.")
-    for name in file.environment:
+
+
+def _database_errors(file: AppFile) -> Iterator[ValidationError]:
+    if {Product.POSTGRESQL, Product.MARIADB} <= file.databases.keys():
+        yield ValidationError(("databases",), "only one SQL product can be in DATABASE_URL", "Remove one.")
+    for product, table in file.databases.items():
+        for key in table.model_fields_set.intersection(_KEYS_WITHOUT_EFFECT.get(product, ())):
+            cause = f'{Product(product).brand} has no "{key}"'
+            yield ValidationError(("databases", product, key), cause, "Remove it.", EntryPart.KEY)
+        if product != Product.REDIS and (name := table.adopt or file.name) in _SERVERS_OWN:
+            place = ("databases", product, "adopt") if table.adopt else ("name",)
+            yield ValidationError(place, f"the database {name} belongs to the server", "Choose another name.")
+        for i, name in enumerate(table.more):
+            if not re.fullmatch(r"[a-z][a-z0-9]{0,15}", name):
+                step = "Use up to 16 lower-case letters and digits."
+                yield ValidationError(("databases", product, "more", i), f'"{name}" cannot name a variable', step)
+
+
+def _variable_errors(file: AppFile) -> Iterator[ValidationError]:
+    places: list[tuple[str, tuple[str | int, ...]]] = [(name, ("environment", name)) for name in file.environment]
+    places += [(name, ("random_secrets", i)) for i, name in enumerate(file.random_secrets)]
+    for product, table in file.databases.items():
+        for name, value in table.variables.items():
+            places.append((name, ("databases", product, "variables", name)))
+            for word in set(re.findall(r"\{(\w+)\}", value)).difference(DATABASE_PLACES):
+                step = f"A value may have {', '.join(f'{{{known}}}' for known in DATABASE_PLACES)}."
+                yield ValidationError(places[-1][1], f"farmd does not know {{{word[:60]}}}", step)
+    for name, place in places:
+        part = EntryPart.VALUE if place[0] == "random_secrets" else EntryPart.KEY
         if name == "PORT":
             step = "Remove it, and let the web process listen at $PORT."
-            yield ValidationError(("environment", name), "farmd chooses the port", step, EntryPart.KEY)
+            yield ValidationError(place, "farmd chooses the port", step, part)
         elif not (name.isascii() and name.isidentifier()):
             step = "Use letters, digits and underscores."
-            yield ValidationError(("environment", name), f"{name[:60]!r} cannot name a variable", step, EntryPart.KEY)
+            yield ValidationError(place, f"{name[:60]!r} cannot name a variable", step, part)
+        elif place[0] == "random_secrets" and (name.startswith("FARMD_") or name in file.environment):
+            yield ValidationError(place, f"{name} has a value already", "Remove it here.")

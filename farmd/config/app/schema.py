@@ -10,6 +10,7 @@ from pydantic import Field
 from farmd.config.app.value_types import (
     AppCommand,
     AppName,
+    ByProduct,
     DisposableFolder,
     HealthPage,
     ReleaseFolder,
@@ -18,8 +19,16 @@ from farmd.config.app.value_types import (
     Variable,
 )
 from farmd.config.app.values import HEALTH_TIMEOUT_S, STOP_TIMEOUT_S, TIMER_TIMEOUT_S, Instances
-from farmd.config.farm.schema import Table, choice
-from farmd.config.module.value_types import Duration, HostName, timeout_from
+from farmd.config.farm.schema import Name, Table, choice
+from farmd.config.module.value_types import (
+    MAX_PACKAGES,
+    DatabaseName,
+    Duration,
+    ExtensionName,
+    HostName,
+    PackageName,
+    timeout_from,
+)
 
 MAX_HOSTS = 100
 MAX_ENTRIES = 16
@@ -64,6 +73,24 @@ class TimerTable(Table):
     """After this time a run is ended, and has failed."""
 
 
+class DatabasesTable(Table):
+    """`[databases.NAME]`: the longer form of `databases`. NAME is `postgresql`, `mariadb` or `redis`."""
+
+    extensions: Annotated[list[ExtensionName], Field(max_length=MAX_ENTRIES)] = Field(default=[])
+    """PostgreSQL's extensions in each database, such as `["postgis"]`. Name their packages in `packages`."""
+    more: Annotated[list[DatabaseName], Field(max_length=MAX_ENTRIES)] = Field(default=[])
+    """Further SQL databases, such as Rails' `["cache", "queue", "cable"]`. Each gets a variable such as
+    `CACHE_DATABASE_URL`."""
+    variables: dict[str, Variable] = Field(default={})
+    """Further variables, such as `{ DB_PASS = "{password}" }`. A value may have `{url}`, `{host}`, `{port}`, `{name}`,
+    `{user}` and `{password}`."""
+    adopt: DatabaseName = ""
+    """An SQL database that you have made, as the application's main one. Default: farmd makes one with the
+    application's name."""
+    module: Name = ""
+    """The module of the SQL server, if the cluster has several of this product."""
+
+
 class AppFile(Table):
     """`farm-app.toml` describes one [application](../how-to/application.md), and lies at the top of its folder. Each
     command is a line for bash, and runs in that folder as the application's own user.
@@ -73,6 +100,14 @@ class AppFile(Table):
     """Up to 24 lower-case letters, digits and hyphens. Another name makes another application."""
     hosts: Annotated[list[HostName], Field(min_length=1, max_length=MAX_HOSTS)]
     """The host names whose requests the application gets."""
+    https: bool = True
+    """With `false` the site is plain HTTP: farmd gets no certificate for it, and does not miss one."""
+    packages: Annotated[list[PackageName], Field(max_length=MAX_PACKAGES)] = Field(default=[])
+    """The distribution's packages that [every node installs](applications.md#packages), such as `["python3-venv"]`."""
+    databases: Annotated[dict[str, DatabasesTable], ByProduct] = Field(default={})
+    """The [databases that farmd provides](../how-to/application-database.md), such as `["postgresql", "redis"]`."""
+    random_secrets: Annotated[list[str], Field(max_length=MAX_ENTRIES)] = Field(default=[])
+    """Secrets that get a random value unless they have one, such as `["SECRET_KEY"]`."""
     health: HealthPage = "/"
     """The page that each node's check asks for, under the first of `hosts`. Its status must be 200 to 399."""
     prepare: AppCommand = ""

@@ -10,10 +10,12 @@ import re
 from pathlib import PurePosixPath
 from typing import Annotated
 
-from pydantic import PlainValidator
+from pydantic import BeforeValidator, PlainValidator
 
+from farmd.base.phrases import suggestion
 from farmd.config.app.values import HOME
-from farmd.config.farm.schema import refuse, shown, trimmed
+from farmd.config.farm.schema import quoted, refuse, shown, trimmed
+from farmd.model.databases import Product
 
 _NAME = re.compile(r"[a-z]([a-z0-9-]{0,22}[a-z0-9])?")
 _SIGNALS = ("SIGTERM", "SIGINT", "SIGQUIT", "SIGHUP", "SIGUSR1", "SIGUSR2")
@@ -93,6 +95,23 @@ def _parse_signal(value: object) -> str:
     return name
 
 
+def _tables_by_product(value: object) -> object:
+    """Return `databases` as tables, also if `value` is a list of products. Raises a validation error."""
+    products = [value] if isinstance(value, str) else value
+    if not isinstance(products, list | dict):
+        raise refuse(f"is {shown(value)}", 'Write a list such as ["postgresql", "redis"].')
+    for product in products:
+        if isinstance(product, dict):
+            raise refuse("has a table in its list", "Write [databases.postgresql] on a line, and its keys below.")
+        if (word := str(product).strip().lower()) not in tuple(Product):
+            choices = f'It can have {quoted(tuple(Product))}. For SQLite, name its folder in "data".'
+            raise refuse(f"has {shown(product)}", suggestion(word, tuple(Product), choices))
+        if word != product and isinstance(products, dict):
+            raise refuse(f"has {shown(product)}", f"Write [databases.{word}].")
+    return products if isinstance(products, dict) else {product.strip().lower(): {} for product in products}
+
+
+ByProduct = BeforeValidator(_tables_by_product)
 AppName = Annotated[str, PlainValidator(_validate_app_name)]
 HealthPage = Annotated[str, PlainValidator(_validate_page)]
 AppCommand = Annotated[str, PlainValidator(_parse_command)]

@@ -3,15 +3,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 from pathlib import Path
+
+from farmd.model.databases import Database, Product
 
 APP_FILE = "farm-app.toml"
 APPS_FOLDER = Path("/srv/farm")
 HOME = "~"
 """Stands for `$HOME` in the name of a disposable folder."""
+DATABASE_PLACES = ("url", "host", "port", "name", "user", "password")
+"""What a value in a database's `variables` may have in braces."""
 STOP_TIMEOUT_S = 60.0
 HEALTH_TIMEOUT_S = 30.0
 TIMER_TIMEOUT_S = 3600.0
@@ -22,6 +26,12 @@ WEB, PREPARE, MIGRATE = "web", "prepare", "migrate"
 def release_folder(name: str) -> Path:
     """Return the shared path in which the application `name` has its live release."""
     return APPS_FOLDER / name / "release"
+
+
+def own_packages(static: Collection[str], uploads: Collection[str], databases: Iterable[Database]) -> list[str]:
+    """Return the packages that farmd itself needs to run an application with these keys."""
+    clients = [database.product.client_package for database in databases]
+    return ["haproxy", *["nginx"] * bool(static), *["syncthing"] * bool(uploads), *clients]
 
 
 class Instances(StrEnum):
@@ -88,6 +98,12 @@ class AppConfig:
     environment: Mapping[str, str] = field(default_factory=dict)
     workers: tuple[Worker, ...] = ()
     timers: tuple[Timer, ...] = ()
+    https: bool = True
+    packages: tuple[str, ...] = ()
+    databases: tuple[Database, ...] = ()
+    database_variables: Mapping[Product, Mapping[str, str]] = field(default_factory=dict)
+    """Further variables, whose values have places such as `{password}`."""
+    random_secrets: tuple[str, ...] = ()
 
     def command_of(self, process: str) -> str:
         """Return the command of the process named `process`, such as "web" or "worker-mail"; "" if there is none."""

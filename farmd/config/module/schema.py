@@ -31,6 +31,7 @@ from farmd.config.mirror.reader import MIN_DISK_TIMEOUT_S, MIN_STANDBY_TIMEOUT_S
 from farmd.config.mirror.schema import MAX_DIRECTORIES
 from farmd.config.module.check_kinds import CHECK_SYNTAX
 from farmd.config.module.value_types import (
+    MAX_PACKAGES,
     TIME_OF_DAY,
     AccessLogs,
     AddressText,
@@ -41,13 +42,16 @@ from farmd.config.module.value_types import (
     CertificateEntry,
     CommandLine,
     CookieName,
+    DatabaseName,
     DataName,
     Duration,
+    ExtensionName,
     Failback,
     HostName,
     ImageSize,
     IpArguments,
     OwnerId,
+    PackageName,
     PathPrefix,
     ProxyTarget,
     SecretFile,
@@ -87,6 +91,7 @@ from farmd.config.module.values import (
 from farmd.config.shared_paths import MAX_SHARED, RELEASE_TIMEOUT_S, ReleaseCommands
 from farmd.config.stacks import ENGINES, ComposeSettings
 from farmd.config.upload_folders import MAX_UPLOADS
+from farmd.model.databases import Database, Product
 from farmd.model.network.rules import MAX_VIPS, Affinity, Protocol
 
 MAX_CHECKS = 100
@@ -389,6 +394,8 @@ class SiteTable(Table):
     """Up to 16 folders that nginx serves, by their path in URLs: `{ "/static/" = "/srv/shop/static" }`."""
     static_port: Port | None = None
     """The port of that nginx on each node. Default: the one after `port`."""
+    https: bool = True
+    """With `false` the site is plain HTTP: farmd gets no certificate for it, and does not miss one."""
 
     def value(self) -> SiteSettings:
         """Return the table as a frozen value."""
@@ -406,6 +413,23 @@ class ApplicationTable(Table):
     def value(self) -> ApplicationMark:
         """Return the table as a frozen value."""
         return ApplicationMark(**read_attributes(self, ApplicationMark))
+
+
+class DatabaseTable(Table):
+    """`[[database]]`: what the cluster has provided to an application. A deployment writes it."""
+
+    product: Annotated[Product, choice(Product, tuple(Product))]
+    """`"postgresql"`, `"mariadb"` or `"redis"`."""
+    module: Name
+    """The module of the database server."""
+    names: list[DatabaseName] = Field(default=[])
+    """The application's SQL databases there."""
+    extensions: list[ExtensionName] = Field(default=[])
+    """PostgreSQL's extensions in each of them."""
+
+    def value(self) -> Database:
+        """Return the table as a frozen value."""
+        return Database(**read_attributes(self, Database))
 
 
 class ComposeTable(Table):
@@ -451,6 +475,8 @@ class ModuleFile(Table):
     """`"farm"`: on all nodes. `"light"`: on one node at a time. `"mirror"`: on one node, with its data on a second."""
     services: Annotated[list[Unit], Field(max_length=MAX_SERVICES)] = Field(default=[])
     """systemd units, started in this order, stopped in reverse, and checked. A unit belongs to one module."""
+    packages: Annotated[list[PackageName], Field(max_length=MAX_PACKAGES)] = Field(default=[])
+    """The distribution's packages that [every node installs](applications.md#packages), also one that joins later."""
     boot: Annotated[BootPolicy, choice(BootPolicy, tuple(BootPolicy))] = BootPolicy.AUTO
     """Whether the module starts with its node: `"on"`, `"off"`, or `"auto"` (if it ran before)."""
     boot_delay: Duration = 0.0
@@ -578,6 +604,9 @@ class ModuleFile(Table):
     application: ApplicationTable | None = None
     """The module belongs to an [application](../how-to/application.md). Each deployment rewrites the keys that
     `farm-app.toml` decides, and keeps the others."""
+    database: Annotated[list[DatabaseTable], Field(max_length=len(Product)), Key("databases")] = Field(default=[])
+    """The [databases](../how-to/application-database.md) of an application. Those that its file no longer names
+    stay here, for a rollback."""
     compose: ComposeTable | None = None
     """The module runs [containers from a Compose file](../how-to/containers.md). That implies its unit, two checks and
     a shared path for its releases."""

@@ -25,6 +25,7 @@ from farmd.config.module.values import (
 from farmd.config.upload_folders import place_fault
 
 MAX_ACCESS_LOGS = 16
+MAX_PACKAGES = 200
 TIME_OF_DAY = r"([01]\d|2[0-3]):[0-5]\d"
 
 
@@ -48,6 +49,19 @@ def timeout_from(least_s: int) -> PlainValidator:
         if not least_s <= (timeout_s := _parse_duration(value)) <= MAX_TIMEOUT_S:
             raise refuse(f"is {shown(value)}", f'Write a duration from "{least_s}s" to "{MAX_TIMEOUT_S}s".')
         return timeout_s
+
+    return PlainValidator(check)
+
+
+def _name_like(pattern: str, thing: str, example: str) -> PlainValidator:
+    """Return the validator for the name of a `thing`, which must match `pattern`."""
+
+    def check(value: object) -> str:
+        if not isinstance(value, str) or not re.fullmatch(pattern, value, re.ASCII):
+            raise refuse(
+                f"is {shown(value)}, not the name of {thing}", f'Write one such as "{example}".', trimmed(value)
+            )
+        return value
 
     return PlainValidator(check)
 
@@ -325,3 +339,7 @@ CertificateEntry = Annotated[CertificateSource, PlainValidator(_parse_certificat
 PathPrefix = Annotated[str, PlainValidator(_parse_path_prefix)]
 CookieName = Annotated[str, PlainValidator(_validate_cookie_name)]
 OwnerId = Annotated[int, Field(ge=1, lt=(1 << 32) - 1)]
+# apt would take a name that ends in a hyphen for a package to remove.
+PackageName = Annotated[str, _name_like(r"[a-zA-Z0-9][\w+.-]{0,100}(?<![.-])", "a package", "python3-venv")]
+DatabaseName = Annotated[str, _name_like(r"\w[\w-]{0,41}", "a database", "shop")]
+ExtensionName = Annotated[str, _name_like(r"[a-z][a-z0-9_-]{0,62}", "an extension", "pg_trgm")]

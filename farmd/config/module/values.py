@@ -14,6 +14,7 @@ from enum import StrEnum
 from ipaddress import ip_address
 from pathlib import Path
 
+from farmd.config.app.values import own_packages
 from farmd.config.libvirt_guests import LibvirtSettings
 from farmd.config.module.check_kinds import CHECK_SYNTAX
 from farmd.config.module.check_kinds import CheckKind as CheckKind
@@ -21,6 +22,7 @@ from farmd.config.module.check_kinds import host_port as host_port
 from farmd.config.shared_paths import SharedPath
 from farmd.config.stacks import ComposeSettings
 from farmd.config.upload_folders import STACK_UPLOADS, UploadFolder, application_uploads
+from farmd.model.databases import Database
 from farmd.model.network.rules import ALL_PORTS, Address, Affinity, Protocol
 from farmd.model.refusals import ConnectionLimits
 
@@ -393,6 +395,8 @@ class SiteSettings:
     """By the beginning of a URL's path, the folder from which nginx serves it."""
     static_port: int = 0
     """The port of that nginx; 0 without `static`."""
+    https: bool = True
+    """False: the site is meant to be plain HTTP."""
 
     @property
     def ports(self) -> tuple[int, ...]:
@@ -464,6 +468,9 @@ class ModuleConfig:
     proxy: ProxySettings | None = None
     site: SiteSettings | None = None
     application: ApplicationMark | None = None
+    packages: tuple[str, ...] = ()
+    databases: tuple[Database, ...] = ()
+    """What the cluster has provided to the module's application."""
     compose: ComposeSettings | None = None
     libvirt: LibvirtSettings | None = None
     proxied_ports: tuple[int, ...] = ()
@@ -478,6 +485,13 @@ class ModuleConfig:
         """The module's upload folders, still without ports. Only applications and stacks have relative names."""
         base = application_uploads(self.name) if self.application else STACK_UPLOADS / self.name
         return [UploadFolder(self.name, name, base / name) for name in self.uploads]
+
+    @property
+    def needed_packages(self) -> tuple[str, ...]:
+        """The module's `packages`, and what farmd itself needs to run it as an application."""
+        if not (self.application and self.site):
+            return self.packages
+        return (*self.packages, *own_packages(self.site.static, self.uploads, self.databases))
 
     @property
     def application_agents(self) -> tuple[OcfAgent, ...]:

@@ -23,6 +23,7 @@ from farmd.config.module.schema import (
     BackupTable,
     CheckTable,
     ComposeTable,
+    DatabaseTable,
     HookTable,
     ModuleFile,
     ModuleRuleTable,
@@ -82,6 +83,8 @@ def render_module(module: ModuleConfig) -> str:
         lines += _table_lines("[site]", written_keys(SiteTable, site, static_port=usual_port))
     if module.application:
         lines += _table_lines("[application]", {"name": module.application.name})
+    for database in module.databases:
+        lines += _table_lines("[[database]]", written_keys(DatabaseTable, database))
     if module.compose:
         lines += _table_lines("[compose]", written_keys(ComposeTable, module.compose))
     if module.libvirt:

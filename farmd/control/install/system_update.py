@@ -8,6 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from textwrap import indent
+
+from farmd.host.installing import APT_GET
 
 _HAS_APT = "[ -e /etc/debian_version ] && command -v apt-get >/dev/null"
 
@@ -17,12 +20,7 @@ set -e
 if {_HAS_APT}; then
     # The node has no clients, so needrestart may restart the services that have old libraries.
     export DEBIAN_FRONTEND=noninteractive APT_LISTCHANGES_FRONTEND=none NEEDRESTART_MODE=a
-    apt_get() {{
-        apt-get --quiet --assume-yes -o DPkg::Lock::Timeout=600 -o Dpkg::Use-Pty=0 \\
-            -o Dpkg::Options::=--force-confdef -o Dpkg::Options::=--force-confold "$@"
-    }}
-    # apt refuses to work after an interrupted dpkg. If dpkg only runs for somebody else, apt waits for it.
-    dpkg --force-confdef --force-confold --configure --pending || true
+{indent(APT_GET, "    ")}\
     # apt does not wait for the lock of its lists, which its daily timer may hold after a boot.
     apt_get update --error-on=any || {{ sleep 15; apt_get update --error-on=any; }}
     farmd=$(dpkg-query --show --showformat='${{db:Status-Status}} farmd=${{Version}}' farmd 2>/dev/null || true)

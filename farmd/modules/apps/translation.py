@@ -64,6 +64,7 @@ def with_both(old: AppConfig, new: AppConfig) -> AppConfig:
         new,
         hosts=tuple(dict.fromkeys((*new.hosts, *old.hosts))),
         static={**new.static, **old.static},
+        packages=tuple(dict.fromkeys((*new.packages, *old.packages))),
         workers=tuple(workers.values()),
         timers=tuple(timers.values()),
     )
@@ -105,6 +106,8 @@ def _main_module_text(app: AppConfig, port: int) -> str:
     workers = [worker for worker in app.workers if worker.instances is Instances.ALL]
     services = [layout.unit(app.name, process) for process in (WEB, *(worker.process for worker in workers))]
     site: dict[str, object] = {"hosts": app.hosts, "port": port}
+    if not app.https:
+        site["https"] = False
     if app.static:
         site["static"] = {prefix: str(_real_folder(app, below)) for prefix, below in app.static.items()}
     tables: dict[str, Mapping[str, object]] = {
@@ -117,6 +120,7 @@ def _main_module_text(app: AppConfig, port: int) -> str:
         tables[f"[settings.{key_text(layout.unit(app.name, worker.process))}]"] = worker_settings(worker)
     lines = [f"services = {inline(services)}", 'balance = "load"']
     lines += [f"uploads = {inline(app.uploads)}"] if app.uploads else []
+    lines += [f"packages = {inline(app.packages)}"] if app.packages else []
     for header, keys in tables.items():
         lines += ["", header, *(f"{key} = {inline(value)}" for key, value in keys.items())]
     return _HEAD + "\n".join([*lines, ""])
@@ -151,8 +155,11 @@ def _edits(name: str, present: Mapping[str, Any], fresh: Mapping[str, Any]) -> I
         site, wanted = present["site"], fresh["site"]
         if set(site["hosts"]) != set(wanted["hosts"]):
             yield Set(("site", "hosts"), wanted["hosts"])
-        if site.get("static") != wanted.get("static"):
-            yield Set(("site", "static"), wanted["static"]) if "static" in wanted else Remove(("site", "static"))
+        for key in ("static", "https"):
+            if site.get(key) != wanted.get(key):
+                yield Set(("site", key), wanted[key]) if key in wanted else Remove(("site", key))
+        if set(present.get("packages", ())) != set(fresh.get("packages", ())):
+            yield Set(("packages",), fresh["packages"]) if "packages" in fresh else Remove(("packages",))
     timers = present.get("timer", [])
     stored = {timer["name"]: timer["schedule"] for timer in timers}  # farmd has added the time zones.
     wanted_timers = [

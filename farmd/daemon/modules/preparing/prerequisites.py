@@ -11,6 +11,7 @@ import asyncio
 import os
 import re
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
@@ -44,6 +45,8 @@ class ModulePrerequisites:
         self._config = config
         self.sync_gate = SyncGate()
         """The controller of the shared paths records the sync agent's answers in this gate."""
+        self.is_installing: Callable[[], bool] = lambda: False
+        """Says whether this node is getting the packages of its modules."""
         self._new_node_mark = config.state_dir / NEW_NODE
         self._is_new_node = self._new_node_mark.exists()
         self._awaited_paths: list[str] = []
@@ -75,6 +78,8 @@ class ModulePrerequisites:
 
     async def _lack(self, module: ModuleConfig) -> WaitReason:
         """Return the first thing that `module` lacks on this node. Only a reason with a remedy needs a person."""
+        if (module.packages or module.proxy) and self.is_installing():
+            return WaitReason("this node is installing packages")
         with suppress(FarmError):  # What cannot be examined is left to the start.
             if (self._is_new_node or await _has_stopped_service(module)) and (why := self._lacking_files()):
                 return WaitReason(why)

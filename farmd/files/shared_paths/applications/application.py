@@ -54,6 +54,7 @@ def load_application(
             mark.unlink(missing_ok=True)
             return
         _await_daemon(shared, me)
+        _await_packages(daemon)
         try:
             _run_once(shared, PREPARE, me, report)
         finally:
@@ -105,6 +106,14 @@ def _await_daemon(shared: SharedPath, me: str) -> None:
             if time.monotonic() > until_s:
                 raise SYNC_FAILED.error(path=shared.path, me=me, cause=f"this node lacks the application's {need}")
             time.sleep(_POLL_S)
+
+
+def _await_packages(daemon: Client) -> None:
+    """Wait while farmd installs packages, as on a node that has just joined. If that fails, `prepare` tries anyway."""
+    until_s = time.monotonic() + RELEASE_TIMEOUT_S
+    with suppress(FarmError):
+        while daemon.lacking_packages().data["is_installing"] and time.monotonic() < until_s:
+            time.sleep(5 * _POLL_S)
 
 
 def _run_once(

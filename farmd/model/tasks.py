@@ -1,0 +1,28 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The work that an operation has a node do with all rights of root."""
+
+from __future__ import annotations
+
+from typing import Any, TypedDict
+
+PACKAGES_TASK = "packages"
+DATABASE_TASK = "database"
+
+
+class TaskData(TypedDict):
+    """kind Task: the state of a node's latest task of one kind. Without a result, it was cut off unless it runs."""
+
+    is_running: bool
+    job: str
+    """A digest of the job that the result belongs to."""
+    result: dict[str, Any] | None
+    error: dict[str, Any] | None
+    last_line: str
+    """The task's latest output."""
+
+
+class PackagesData(TypedDict):
+    """kind LackingPackages: what a node lacks."""
+
+    lacking: list[str]
+    is_installing: bool
