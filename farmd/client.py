@@ -497,6 +497,10 @@ class Client:
         """Return the `names` of an application's secrets, and whether it `is_deployed`."""
         return self._call("GET", f"{application_path(application)}/secrets", "SecretNames")
 
+    def all_secrets(self) -> str:
+        """Return the secrets of all applications with their values, as the nodes give them to each other."""
+        return str(self._call("GET", "/v1/secrets", "Secrets").data["text"])
+
     def propose_secrets(self, application: str, values: Mapping[str, str | None]) -> Answer[dict[str, Any]]:
         """Have farmd check new `values` of secrets, and keep them for an operation. None removes a secret."""
         return self._call("PUT", f"{application_path(application)}/secrets/proposal", "SecretNames", {"values": values})
@@ -643,6 +647,10 @@ class Client:
     def start_task(self, task: str, job: Mapping[str, Any]) -> Answer[TaskData]:
         """Have this node begin the task `packages` or `database`. If one runs, the answer's `job` is empty."""
         return self._call("PUT", f"/v1/tasks/{task}", "Task", {"job": job})
+
+    def end_task(self, task: str) -> Answer[TaskData]:
+        """Kill this node's task of the kind `task`, if one runs."""
+        return self._call("DELETE", f"/v1/tasks/{task}", "Task")
 
     def task(self, task: str) -> Answer[TaskData]:
         """Return the state of this node's latest task of the kind `task`."""

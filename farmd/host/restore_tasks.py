@@ -100,7 +100,7 @@ class RestoreWork:
         _sync(self._room)
         users, groups = owners_of([str(copies[path]) for path in self._job.directories], ())
         shared = tuple(path for path in self._job.shared_paths if path in copies)
-        return RestoreOutcome(_size_bytes(list(copies.values())), shared, users, groups)
+        return RestoreOutcome(_size_bytes(list(copies.values())), shared, users, groups, fetched_in=str(self._fetched))
 
     def _run_command(self) -> None:
         """Run the restore command with its output in the log. Raises FarmError if it fails or takes too long."""

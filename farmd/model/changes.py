@@ -133,6 +133,9 @@ CHANGES = {
     "restart-all": _planned("restart", "module restart"),
     "roll": _planned("roll", "module roll"),
     "restore": _planned("restore", "module restore"),
+    "restore-database": _planned("restore-database", "module restore"),
+    "import": _planned("import", "module import"),
+    "password": _planned("password", "module password"),
     "secret": _planned("secret", "module secret"),
     "new-standby": _planned("new-standby"),  # farmd begins it by itself.
     # This machine

@@ -54,6 +54,7 @@ class RestoreOutcome:
     """The owners of the fetched directories, with their ids on this node."""
     groups: dict[str, int] = field(default_factory=dict)
     set_aside_in: str = ""
+    fetched_in: str = ""
 
 
 class RestoreTaskData(TypedDict):

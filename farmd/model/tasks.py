@@ -9,6 +9,11 @@ PACKAGES_TASK = "packages"
 DATABASE_TASK = "database"
 
 
+def task_unit(task: str) -> str:
+    """Return the systemd unit in which `task` runs."""
+    return f"farm-task-{task}.service"
+
+
 class TaskData(TypedDict):
     """kind Task: the state of a node's latest task of one kind. Without a result, it was cut off unless it runs."""
 

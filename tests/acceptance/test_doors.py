@@ -165,7 +165,7 @@ OTHER_ROUTES = {
         PUT patch/jobs/{job}, DELETE patch/jobs/{job}, PUT restores/{restore}/{task}, PUT rolls/{roll},
         POST rolls/{roll}/end, POST rolls/{roll}/measure, POST rolls/{roll}/renew, POST rolls/{roll}/script,
         POST rolls/{roll}/stage, POST sync/jobs/{job}, POST units/{unit}/restart, POST upgrade/package,
-        PUT tasks/{task}, POST upload-folders/refill, POST upload-folders/undelete""",
+        PUT tasks/{task}, DELETE tasks/{task}, POST upload-folders/refill, POST upload-folders/undelete""",
     "bring news from a node or a script": """
         POST accounts, POST blocks/news, POST configuration/lock, POST configuration/newest,
         POST configuration/take, PUT drain-owners/{member}, POST modules/{module}/backup-record,

@@ -105,6 +105,20 @@ class AppConfig:
     """Further variables, whose values have places such as `{password}`."""
     random_secrets: tuple[str, ...] = ()
 
+    def database_named(self, wanted: str) -> tuple[Database, str]:
+        """Return the database that a person calls `wanted`, and its name in its server. Raises NotFound.
+
+        `wanted` is a product or an entry of `more`. Without it, SQL goes before Redis.
+        """
+        from farmd.base.findings.catalogue.provisions import NO_SUCH_DATABASE
+
+        for database in sorted(self.databases, key=lambda database: not database.names):
+            if wanted in ("", database.product):
+                return database, next(iter(database.names), "")
+            if (name := f"{self.name}_{wanted}") in database.names:
+                return database, name
+        raise NO_SUCH_DATABASE.error(application=self.name, what=f"database {wanted!r}" if wanted else "database")
+
     def command_of(self, process: str) -> str:
         """Return the command of the process named `process`, such as "web" or "worker-mail"; "" if there is none."""
         commands = {WEB: self.web, PREPARE: self.prepare, MIGRATE: self.migrate}

@@ -20,6 +20,7 @@ from farmd.base.findings.catalogue.secrets import (
 )
 from farmd.base.net.codec import from_json
 from farmd.config.env_file import VARIABLE_NAME
+from farmd.model.databases import LOGIN_PREFIX
 
 FILE = "secrets.json"
 MOST_BYTES = 120 << 10
@@ -63,7 +64,7 @@ def check_changes(secrets: Secrets, application: str, changes: Mapping[str, obje
     for name, value in changes.items():
         if not VARIABLE_NAME.fullmatch(name):
             raise NOT_A_SECRET_NAME.error()
-        if name == "PORT" or name.startswith("FARMD_"):
+        if name == "PORT" or (name.startswith("FARMD_") and not name.startswith(LOGIN_PREFIX)):
             raise SECRET_NAME_RESERVED.error(name=name)
         if value is not None and (not isinstance(value, str) or _REFUSED_BY_SYSTEMD.search(value)):
             raise SECRET_NOT_TEXT.error(name=name)

@@ -17,11 +17,11 @@ from farmd.base.files.state_file import StateFile
 from farmd.base.findings.catalogue.provisions import NO_SUCH_TASK
 from farmd.base.phrases import last_line_of
 from farmd.daemon.runtime.controller import Controller
-from farmd.daemon.runtime.routes import ApiRoute
+from farmd.daemon.runtime.routes import ApiRoute, NoBody
 from farmd.host import tasks
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.model.runtime.callers import AccessRole
-from farmd.model.tasks import DATABASE_TASK, PACKAGES_TASK, TaskData
+from farmd.model.tasks import DATABASE_TASK, PACKAGES_TASK, TaskData, task_unit
 
 _MODULES = {PACKAGES_TASK: "farmd.host.installing", DATABASE_TASK: "farmd.modules.databases"}
 _DIGEST_FILE = "job.digest"
@@ -44,6 +44,7 @@ class NodeTasks(Controller):
         self.routes = (
             ApiRoute("/v1/tasks/{task}", "Task", self.state, least=AccessRole.ADMIN),
             ApiRoute("/v1/tasks/{task}", "Task", self._start, "PUT", is_command=False),
+            ApiRoute("/v1/tasks/{task}", "Task", self._end, "DELETE"),
         )
         self._folder = run_dir / "tasks"
         self._launcher = launcher
@@ -52,6 +53,12 @@ class NodeTasks(Controller):
     async def _start(self, task: str, body: TaskBody) -> TaskData:
         """Start the task `packages` or `database`, unless one runs. Then the answer's `job` is empty."""
         return await self.start(task, body.job)
+
+    async def _end(self, task: str, body: NoBody) -> TaskData:
+        """Kill a task, if it runs."""
+        if await self._launcher.runs(_process(task)):
+            await self._launcher.end(_process(task))
+        return await self.state(task)
 
     async def start(self, task: str, job: Mapping[str, Any]) -> TaskData:
         """Start `task` with `job`, and return its state. If it is busy, nothing starts, and `job` is empty there."""
@@ -80,7 +87,7 @@ class NodeTasks(Controller):
 def _process(task: str) -> LastingProcess:
     if task not in _MODULES:
         raise NO_SUCH_TASK.error(task=repr(task), known=list(_MODULES))
-    return LastingProcess(f"farm-task-{task}.service", _MODULES[task], ())
+    return LastingProcess(task_unit(task), _MODULES[task], ())
 
 
 def _prepare(folder: Path, job: Mapping[str, Any]) -> str:

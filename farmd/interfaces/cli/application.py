@@ -4,12 +4,14 @@
 from __future__ import annotations
 
 import shlex
-from contextlib import ExitStack
+from collections.abc import Mapping
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
 
+from farmd.base.errors import FarmError
 from farmd.base.files.checkout import commit_note
 from farmd.base.findings.catalogue.applications import APPLICATION_OPTION_UNFIT, BAD_APPLICATION_VIP
 from farmd.base.places import DEFAULT_CONFIG
@@ -21,11 +23,12 @@ from farmd.config.upload_folders import application_uploads
 from farmd.control.operations import follower
 from farmd.control.operations.apps.deploy import AppOrder
 from farmd.control.operations.apps.plan import plan_release, show_plan
+from farmd.control.operations.apps.provisions import AppNeeds, plan_provisions
 from farmd.control.operations.apps.working_copy import copy_release
 from farmd.control.operations.deploying import archive
 from farmd.control.operations.deploying.sync import left_out_text
 from farmd.control.operations.progress import Steps
-from farmd.interfaces.cli.cluster.firewall import offer_for_module
+from farmd.interfaces.cli.cluster.firewall import offer_for_mirror, offer_for_module
 from farmd.interfaces.cli.output import print_note
 from farmd.interfaces.cli.release_plan import show_release_plans
 from farmd.interfaces.cli.remote_deploy import deploy_remotely
@@ -63,16 +66,29 @@ def deploy_application(
         if remote is not None:
             session.follow(deploy_remotely(remote, app.name, release))
             return
-        order = AppOrder(app.name, release, vip)
+        order = AppOrder(app.name, release, vip, needs=AppNeeds.of(app))
         if session.is_dry_run:
             show_release_plans(session, _review(session, order, text, path))
         before = session.client().configuration().data["modules"]
+        if app.databases:
+            for new in plan_provisions(session, app.name, order.needs).mirrors.values():
+                offer_for_mirror(session, [new.primary, new.standby], new.mirror_port, yes=yes)
         cleanup.pop_all()  # The deployment may outlast farmctl, and removes the files itself.
-    session.follow(follower.start(session, _KIND, order, partial(archive.remove_unpacked, release.source)))
+    try:
+        session.follow(follower.start(session, _KIND, order, partial(archive.remove_unpacked, release.source)))
+    except FarmError:
+        with suppress(FarmError):  # A new database stays, and its closed port may be the cause.
+            _offer_ports(session, before, yes=yes)
+        raise
     for name in set(app.uploads).difference(module_values(before.get(app.name, "")).get("uploads", ())):
         if any(path.is_file() and not path.name.startswith(".") for path in (folder / name).rglob("*")):
             copy = shlex.join(["cp", "-a", f"{folder / name}/.", str(application_uploads(app.name) / name)])
             print_note(printable(f"no deployment brings the files in {name}. To give them to all nodes: {copy}"))
+    _offer_ports(session, before, yes=yes)
+
+
+def _offer_ports(session: Session, before: Mapping[str, str], *, yes: bool) -> None:
+    """Offer to open the ports of the modules that differ from those `before`."""
     for module, module_text in session.client().configuration().data["modules"].items():
         if before.get(module) != module_text:
             offer_for_module(session, DEFAULT_CONFIG, module, yes=yes)
@@ -80,7 +96,9 @@ def deploy_application(
 
 def _review(session: Session, order: AppOrder, text: str, path: Path) -> Steps[list[ChangePlan]]:
     """Yield what `order` would change, whose `farm-app.toml` at `path` has `text`, and return its plan."""
-    yield from show_plan(session, plan_release(session, text, path, order.vip), order.release.source)
+    provisions = plan_provisions(session, order.name, order.needs)
+    plan = plan_release(session, text, path, order.vip, provisions.databases)
+    yield from show_plan(session, plan, order.release.source, lacks_packages=any(provisions.lacking.values()))
     return [follower.plan(session, _KIND, order)]
 
 

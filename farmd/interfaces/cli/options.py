@@ -53,6 +53,12 @@ ConfigOption = Annotated[
     Path,
     typer.Option("--config", metavar="FILE", readable=False, help="This node's farm.toml; its folder has the modules"),
 ]
+DatabaseOption = Annotated[
+    str,
+    typer.Option(
+        "--database", metavar="NAME", help="A product such as redis, or an entry of `more`  [default: the main one]"
+    ),
+]
 YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Agree to the plan without a question")]
 _DryRunOption = Annotated[bool, typer.Option("--dry-run", "-n", help="Only show the plan")]
 _AcceptCodesOption = Annotated[

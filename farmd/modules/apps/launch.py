@@ -3,6 +3,7 @@
 
 systemd starts it as the application's user. It reads the command from the release's own `farm-app.toml`, so commands
 change and roll back with the files, node by node. The process `run`, followed by `--`, runs the arguments after that.
+The process `shell` opens the database that follows `--`, and passes further arguments to its client.
 The process `unlink` turns the links to the upload folders after `--` into plain folders again.
 """
 
@@ -17,15 +18,18 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from farmd.base.errors import FarmError, reason_and_file
+from farmd.base.findings.catalogue.provisions import NO_SUCH_DATABASE
 from farmd.config.app.reader import load_app
 from farmd.config.app.values import PREPARE, WEB, AppConfig, Worker
 from farmd.config.upload_folders import application_uploads
+from farmd.model.databases import LOGIN_PREFIX, Login
 from farmd.modules.apps import layout
 from farmd.modules.apps.confinement import confine
+from farmd.modules.apps.database_variables import client_command, database_variables
 from farmd.modules.apps.places import CONFINED_MARK
 from farmd.modules.apps.upload_links import link_uploads, unlink_uploads
 
-UNLINK = "unlink"
+UNLINK, SHELL = "unlink", "shell"
 _DEFAULTS = {
     "LANG": "C.UTF-8",
     "PYTHONUNBUFFERED": "1",  # Else the journal gets a line only when a buffer is full.
@@ -49,12 +53,21 @@ def argv_of(app: AppConfig, process: str) -> list[str]:
 def environment_of(app: AppConfig, port: int, inherited: Mapping[str, str]) -> dict[str, str]:
     """Return the variables for a process of `app`. `inherited` are systemd's, with the secrets. A `port` of 0 is none.
 
-    Secrets win over the file's `environment`, but that wins over the PATH and LANG that systemd has set.
+    Secrets win over the file's `environment`, but that wins over the PATH and LANG that systemd has set, and over the
+    variables of its databases.
     """
-    environment = {**_DEFAULTS, **app.environment, **inherited}
+    secrets = {name: value for name, value in inherited.items() if not name.startswith(LOGIN_PREFIX)}
+    environment = {**_DEFAULTS, **database_variables(app, inherited), **app.environment, **secrets}
     for name in app.environment.keys() & {"PATH", "LANG"}:
         environment[name] = app.environment[name]
     return environment | ({"PORT": str(port)} if port else {})
+
+
+def _shell_command(app: AppConfig, wanted: str, secrets: Mapping[str, str]) -> tuple[list[str], dict[str, str]]:
+    database, name = app.database_named(wanted)
+    if database.product.secret not in secrets:
+        raise NO_SUCH_DATABASE.error(application=app.name, what="login on this node yet")
+    return client_command(database, Login.parse(secrets[database.product.secret]), name)
 
 
 def write_health_file(app: AppConfig, path: Path) -> None:
@@ -93,6 +106,9 @@ def main(words: Sequence[str]) -> str | None:
             write_health_file(app, layout.health_file(name))
         argv = arguments[1:] if process == "run" else argv_of(app, process)
         environment = environment_of(app, int(port), os.environ)
+        if process == SHELL:
+            argv, variables = _shell_command(app, arguments[1], os.environ)
+            argv, environment = [*argv, *arguments[2:]], environment | variables
         if os.path.lexists(CONFINED_MARK):
             # Python cannot write a __pycache__ beside each source.
             environment.setdefault("PYTHONPYCACHEPREFIX", str(layout.home(name) / ".cache/pycache"))

@@ -7,7 +7,7 @@ settings and comments stay.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -20,6 +20,7 @@ from farmd.config.edit import Append, Remove, Set, TomlEdit, edit, values_of
 from farmd.config.toml_text import inline, key_text
 from farmd.config.upload_folders import application_uploads
 from farmd.model import schedules
+from farmd.model.databases import Database, Product
 from farmd.modules.apps import layout
 from farmd.modules.apps.jobs import jobs_module_text, worker_settings
 
@@ -68,6 +69,28 @@ def with_both(old: AppConfig, new: AppConfig) -> AppConfig:
         workers=tuple(workers.values()),
         timers=tuple(timers.values()),
     )
+
+
+def provided_databases(module_text: str) -> dict[Product, Database]:
+    """Return the databases that the application with the module.toml `module_text` has got."""
+    databases = {}
+    for table in module_values(module_text).get("database", ()):
+        product, names, extensions = Product(table["product"]), table.get("names", ()), table.get("extensions", ())
+        databases[product] = Database(product, tuple(names), tuple(extensions), module=table["module"])
+    return databases
+
+
+def with_databases(module_text: str, databases: Iterable[Database]) -> str:
+    """Return an application's `module_text` with `databases` in place of those of the same products."""
+    for database in databases:
+        provided = provided_databases(module_text)
+        if provided.get(database.product) != replace(database, is_adopted=False):
+            keys = {"product": database.product.value, "module": database.module}
+            lists = {"names": database.names, "extensions": database.extensions}
+            table = keys | {key: list(values) for key, values in lists.items() if values}
+            former = [Remove(("database", i)) for i, product in enumerate(provided) if product is database.product]
+            module_text = edit(module_text, *former, Append(("database",), table))
+    return module_text
 
 
 def application_of(module_text: str) -> str:

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """The operation that deploys or rolls back an application.
 
-1. The modules get what the new release needs. 2. The files go from node to node, as in any deployment. 3. The modules
-lose what only the old release needed. After a failure in 1 or 2 the modules get their former texts, so a first
-deployment leaves nothing.
+1. The cluster provides packages and databases. 2. The modules get what the new release needs. 3. The files go from node
+to node, as in any deployment. 4. The modules lose what only the old release needed. After a failure in 2 or 3 the
+modules get their former texts, so a first deployment leaves only what was provided.
 """
 
 from __future__ import annotations
@@ -17,22 +17,31 @@ from pathlib import Path
 from farmd.base.errors import FarmError, reason
 from farmd.base.findings.catalogue import applications as findings
 from farmd.base.findings.catalogue.releases import ARCHIVE_NOT_UNPACKED
+from farmd.base.findings.consent import require_consent
 from farmd.base.phrases import listed
 from farmd.config.app.reader import parse_app, read_app_text
 from farmd.config.app.values import APP_FILE, Instances
 from farmd.config.module.proxy_text import PROXY_MODULE
 from farmd.control.operations import clock
 from farmd.control.operations.apps.modules import await_removal, change_modules, living_nodes
-from farmd.control.operations.apps.plan import AppPlan, module_texts, plan_release, release_file
+from farmd.control.operations.apps.plan import AppPlan, check_on_nodes, module_texts, plan_release, release_file
+from farmd.control.operations.apps.provisions import (
+    AppNeeds,
+    Provisions,
+    check_provisions,
+    plan_provisions,
+    provide,
+    warn_of_hidden_variables,
+)
 from farmd.control.operations.clients import Clients
 from farmd.control.operations.deploying.archive import remove_unpacked, unpack
 from farmd.control.operations.deploying.deploy import KIND as RELEASE_KIND
 from farmd.control.operations.deploying.deploy import release_plan, run_release_order
 from farmd.control.operations.deploying.sync import sync
-from farmd.control.operations.planning import member_status, serving_nodes
+from farmd.control.operations.planning import is_busy, member_status, serving_nodes
 from farmd.control.operations.progress import Progress, Steps, run, uninterrupted, wait
 from farmd.control.operations.runner import OperationKind, Run
-from farmd.model.plans import ChangePlan, PlanStep
+from farmd.model.plans import ChangePlan, Consent, PlanStep
 from farmd.model.rolling import START_S, ReleaseOrder
 from farmd.modules.apps import layout
 from farmd.modules.apps.review import review_release
@@ -56,6 +65,8 @@ class AppOrder:
     """The application must exist, and the release may name only hosts that it has already."""
     archive: str = ""
     """An uploaded file to unpack, in place of `release.source`. farmd deletes the file's folder afterwards."""
+    needs: AppNeeds = field(default_factory=AppNeeds)
+    """What the caller has read in the release, for the plan. The run goes by the release itself."""
 
 
 @dataclass(slots=True)
@@ -77,7 +88,16 @@ def _deploy(deployment: AppRun) -> Steps[None]:
     if order.archive:
         order = _with_unpacked_archive(order)
     try:
-        plan = _plan_modules(cluster, order)
+        text = _read_release(cluster, order)
+        provisions = plan_provisions(cluster, order.name, AppNeeds.of(parse_app(text)))
+        plan = plan_release(cluster, text, vip=order.vip, databases=provisions.databases)
+        if provisions.addition or provisions.random_secrets:
+            consent = _consent_to(provisions, order, deployment.record.consent)
+            check_provisions(cluster, provisions)
+            yield from provide(cluster, provisions, order.vip, consent)
+            plan = plan_release(cluster, text, vip=order.vip, databases=provisions.databases)
+        yield from warn_of_hidden_variables(cluster, plan.app)
+        check_on_nodes(cluster, plan)
         changed = {**plan.before_files, **plan.after_files}
         deployment.state.former = {module: plan.modules.get(module, "") for module in changed}
         deployment.state.new_modules = [module for module in changed if module not in plan.modules]
@@ -116,12 +136,27 @@ def _with_unpacked_archive(order: AppOrder) -> AppOrder:
 
 def _plan(cluster: Clients, order: AppOrder) -> ChangePlan:
     """Return the plan of `order`. farmd cannot read the release, so the first step reviews it."""
+    needs = order.needs
     if order.release.action == "rollback":
-        _earlier_app_text(cluster, order)
+        needs = AppNeeds.of(parse_app(_earlier_app_text(cluster, order)))
     status = member_status(cluster)
+    provisions = plan_provisions(cluster, order.name, needs)
+    if not is_busy(status):
+        check_provisions(cluster, provisions)
     plan = release_plan(status, order.release, order.name, serving_nodes(status))
     review = PlanStep("review", f"Check {APP_FILE}, and give the modules of {order.name} what the release needs")
-    return ChangePlan(plan.what, (review, *plan.steps), plan.risks)
+    return ChangePlan(plan.what, (review, *provisions.plan.steps, *plan.steps), (*provisions.plan.risks, *plan.risks))
+
+
+def _consent_to(provisions: Provisions, order: AppOrder, given: Consent) -> Consent:
+    """Return the consent that is `given` for `order`, if it covers `provisions`. Otherwise raise Refused."""
+    consent = replace(given, plan="")
+    # An upload has no room for consent.
+    if (order.is_restricted and provisions.addition) or (order.archive and provisions.plan.risks):
+        cause = f"it does not have {provisions.addition} as this release needs it"
+        raise findings.APPLICATION_NOT_PERMITTED.error(application=order.name, cause=cause)
+    require_consent(provisions.plan, consent)
+    return consent
 
 
 def _earlier_app_text(cluster: Clients, order: AppOrder) -> str:
@@ -130,8 +165,8 @@ def _earlier_app_text(cluster: Clients, order: AppOrder) -> str:
     return text
 
 
-def _plan_modules(cluster: Clients, order: AppOrder) -> AppPlan:
-    """Read the `farm-app.toml` of the release in `order`, and plan its modules. Raises FarmError for any mistake."""
+def _read_release(cluster: Clients, order: AppOrder) -> str:
+    """Return the `farm-app.toml` of the release in `order`. Raises FarmError if the order may not deploy it."""
     if order.release.action == "rollback":
         text = _earlier_app_text(cluster, order)
     else:
@@ -148,7 +183,7 @@ def _plan_modules(cluster: Clients, order: AppOrder) -> AppPlan:
             raise findings.APPLICATION_NOT_PERMITTED.error(application=order.name, cause=cause)
     if order.release.action != "rollback":
         review_release(app, Path(order.release.source))
-    return plan_release(cluster, text, vip=order.vip)
+    return text
 
 
 def _release(cluster: Clients, order: AppOrder, plan: AppPlan) -> Steps[Progress]:

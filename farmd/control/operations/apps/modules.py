@@ -32,7 +32,7 @@ def change_modules(cluster: Clients, texts: Mapping[str, str], **first_data: str
     if not (changes := {module: text for module, text in texts.items() if text != present.get(module, "")}):
         return
     for module in (module for module, text in changes.items() if not text):
-        yield from _stop_everywhere(cluster, module)
+        yield from stop_everywhere(cluster, module)
     by_verb: dict[str, list[str]] = {}
     for module, text in changes.items():
         by_verb.setdefault("removing" if not text else "changing" if module in present else "adding", []).append(module)
@@ -62,7 +62,7 @@ def await_removal(name: str) -> Steps[None]:
         yield from wait(lambda: not layout.top_folder(name).exists(), _GONE_S, what=f"the removal of {name}")
 
 
-def _stop_everywhere(cluster: Clients, module: str) -> Steps[None]:
+def stop_everywhere(cluster: Clients, module: str) -> Steps[None]:
     """Stop `module` on all living nodes, and wait for that. A node that does not answer stops it at its removal."""
     yield Progress("stop", f"stopping module {module}", values={"module": module})
     told = []

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from ipaddress import ip_address
@@ -21,11 +21,12 @@ from farmd.control.operations.change import patient_client
 from farmd.control.operations.clients import Clients
 from farmd.control.operations.deploying.sync import sync
 from farmd.control.operations.progress import Progress, Steps, run
+from farmd.model.databases import Database
 from farmd.modules.apps import layout
 from farmd.modules.apps.account import is_user_taken, listening_ports
 from farmd.modules.apps.jobs import schedule_errors
 from farmd.modules.apps.review import review_release
-from farmd.modules.apps.translation import application_of, module_changes, module_values, with_both
+from farmd.modules.apps.translation import application_of, module_changes, module_values, with_both, with_databases
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,10 +49,13 @@ class AppPlan:
         return self.app.name not in self.modules
 
 
-def plan_release(cluster: Clients, text: str, path: Path = Path(APP_FILE), vip: str = "") -> AppPlan:
-    """Plan the release whose `farm-app.toml` has `text`, and have all nodes check the modules. Raises FarmError.
+def plan_release(
+    cluster: Clients, text: str, path: Path = Path(APP_FILE), vip: str = "", databases: Sequence[Database] = ()
+) -> AppPlan:
+    """Plan the release whose `farm-app.toml` has `text`. Raises FarmError.
 
-    `path` is the file's name in errors. `vip` is for the proxy, if the cluster has none.
+    `path` is the file's name in errors. `vip` is for the proxy, if the cluster has none. `databases` are new or
+    have changed.
     """
     app = parse_app(text, path)
     modules = module_texts(cluster)
@@ -62,14 +66,20 @@ def plan_release(cluster: Clients, text: str, path: Path = Path(APP_FILE), vip: 
     with suppress(ConfigError):  # There is no release, or an older farmd has accepted it.
         both = with_both(parse_app(old_text), app)
     before_files = module_changes(both, modules, listening_ports()) | proxy_change(cluster, app.name, modules, vip)
+    if databases:
+        before_files[app.name] = with_databases(before_files.get(app.name) or modules[app.name], databases)
     between = {name: module_text for name, module_text in modules.items() if name not in before_files}
     between |= {name: module_text for name, module_text in before_files.items() if module_text}
     plan = AppPlan(app, modules, before_files, module_changes(app, between), has_release=bool(old_text))
     if plan.is_new and is_user_taken(app.name):
         raise findings.APPLICATION_USER_TAKEN.error(application=app.name, user=layout.user(app.name))
-    if before_files:
-        patient_client(cluster).compare_configuration(module_tomls=before_files, ask_all=True)
     return plan
+
+
+def check_on_nodes(cluster: Clients, plan: AppPlan) -> None:
+    """Have all nodes check the modules of `plan`. They need their packages for that. Raises FarmError."""
+    if plan.before_files:
+        patient_client(cluster).compare_configuration(module_tomls=plan.before_files, ask_all=True)
 
 
 def module_texts(cluster: Clients) -> dict[str, str]:
@@ -85,8 +95,11 @@ def release_file(cluster: Clients, name: str, version: int = 0) -> str:
     return str(steps[-1]["values"]["text"])
 
 
-def show_plan(cluster: Clients, plan: AppPlan, source: str) -> Steps[None]:
-    """Yield what the deployment of the folder `source` by `plan` would make and change."""
+def show_plan(cluster: Clients, plan: AppPlan, source: str, *, lacks_packages: bool) -> Steps[None]:
+    """Yield what the deployment of the folder `source` by `plan` would make and change. Raises its refusal.
+
+    A node that `lacks_packages` would refuse the modules now, so then none is asked.
+    """
     app = plan.app
     review_release(app, Path(source))
     changes = {**plan.before_files, **plan.after_files}
@@ -100,7 +113,8 @@ def show_plan(cluster: Clients, plan: AppPlan, source: str) -> Steps[None]:
             *(f"  unit    {layout.unit(app.name, process)}: {app.command_of(process)}" for process in processes),
         ]
         yield Progress("plan", "\n".join(lines), kind="result", is_in_answer=True)
-    if changes:
+    if changes and not lacks_packages:
+        check_on_nodes(cluster, plan)
         difference = patient_client(cluster).compare_configuration(module_tomls=changes).data["difference"]
         yield Progress("difference", difference, values={"modules": changes}, kind="result")
     commands = [name for name, command in (("prepare", app.prepare), ("migrate", app.migrate)) if command]

@@ -3,43 +3,28 @@
 
 from __future__ import annotations
 
-import bz2
-import gzip
 import io
-import lzma
 import os
 import re
 import stat
-import sys
 import tarfile
 import tempfile
 import zipfile
-import zlib
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Generator, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
-from typing import IO, Any, cast
+from typing import IO, cast
 
+from farmd.base.files import compression
 from farmd.base.findings.catalogue.releases import ARCHIVE_NOT_READ, ARCHIVE_TOO_LARGE, BAD_ARCHIVE
 from farmd.base.phrases import in_bytes
 from farmd.base.terminal import printable
 
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
-
 MOST_BYTES = 4 << 30
 MOST_ENTRIES = 500_000
 PIECE_BYTES = 1 << 20
-_DECOMPRESSORS: dict[bytes, Callable[[IO[bytes]], Any]] = {
-    rb"\x1f\x8b": gzip.open,
-    rb"\xfd7zXZ\0|\x5d\0\0": lzma.open,
-    rb"BZh[1-9]": bz2.open,
-    rb"\x28\xb5\x2f\xfd|\x50\x2a\x4d\x18": zstd.open,  # pzstd begins with a skippable frame.
-}
 _ZIP = rb"PK\x03\x04|PK\x05\x06"
 _OTHER_FORMATS = {
     rb"7z\xbc\xaf\x27\x1c": "a 7z archive",
@@ -60,7 +45,7 @@ _ZIP_METHODS = (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED)
 """Of bzip2 and LZMA, zipfile unpacks gigabytes before anybody can count them."""
 _OTHER_ZIP_METHODS = {9: "Deflate64", 12: "bzip2", 14: "LZMA", 93: "zstd", 95: "xz", 98: "PPMd"}
 _ZIP_UNIX, _ZIP_ENCRYPTED, _ZIP_UTF8 = 3, 1 << 0, 1 << 11
-_DAMAGE = (OSError, EOFError, zlib.error, lzma.LZMAError, zstd.ZstdError, tarfile.TarError, zipfile.BadZipFile)
+_DAMAGE = (*compression.DAMAGE, tarfile.TarError, zipfile.BadZipFile)
 _END_BYTES = 2 * tarfile.BLOCKSIZE
 _LONGEST_LINK_BYTES = 4096
 
@@ -148,9 +133,9 @@ class _CountedStream:
 
 def _decompressed(stream: _CountedStream) -> _CountedStream:
     """Return a stream that decompresses `stream` if it begins like a known compressed format, else `stream`."""
-    for magic, decompress in _DECOMPRESSORS.items():
-        if re.match(magic, stream.head) and not _is_tar(stream.head):  # A tar archive begins with any file's name.
-            return _CountedStream(decompress(cast(IO[bytes], stream)))
+    decompress = compression.decompressor(stream.head)
+    if decompress and not _is_tar(stream.head):  # A tar archive begins with any file's name.
+        return _CountedStream(decompress(cast(IO[bytes], stream)))
     return stream
 
 

@@ -48,13 +48,20 @@ def change_secrets(run: Run[SecretOrder, NoState]) -> Steps[None]:
     order, client = run.order, run.cluster.patient(START_S).client()
     application = order.application
     changes = client.claim_secret_proposal(application, order.proposal).data["values"]
-    summary = _summary(changes)
+    if finished := (yield from roll_secrets(run.cluster, order, changes)):
+        yield done(f"{application} has {_summary(changes)} on {listed(finished)}")
+    else:
+        yield done(f"{application} has {_summary(changes)}, for its first deployment")
+
+
+def roll_secrets(cluster: Clients, order: SecretOrder, changes: Mapping[str, str | None]) -> Steps[list[str]]:
+    """Make `changes` at the pace of `order`, and return the nodes that have restarted. Raises FarmError."""
+    application, client = order.application, cluster.patient(START_S).client()
     if not client.secrets(application).data["is_deployed"]:
         client.commit_secrets(application, changes)
-        yield done(f"{application} has {summary}, for its first deployment")
-        return
+        return []
     pace = RollPace(order.check_timeout_seconds, order.within_seconds, order.force)
-    with Roll(run.cluster, f"change of {application}'s secrets", pace, module=application) as roll:
+    with Roll(cluster, f"change of {application}'s secrets", pace, module=application) as roll:
         trial = _SecretTrial(roll, application, changes, max(pace.check_s, START_S))
         try:
             finished = yield from roll.for_each_node(roll.nodes, trial.take_turn)
@@ -67,7 +74,7 @@ def change_secrets(run: Run[SecretOrder, NoState]) -> Steps[None]:
                 cause = f"{error.subject}: {error.cause}"
                 raise SECRET_CHANGE_UNDONE.error(application=application, cause=cause) from error
             raise
-    yield done(f"{application} has {summary} on {listed(finished)}")
+    return list(finished)
 
 
 def _plan(cluster: Clients, order: SecretOrder) -> ChangePlan:

@@ -22,6 +22,7 @@ from farmd.config.module import store
 from farmd.control.operations.apps.modules import await_removal, wait_for_all_nodes
 from farmd.control.operations.change import commit, patient_client
 from farmd.control.operations.clients import Clients
+from farmd.control.operations.databases.logins import release_databases
 from farmd.control.operations.module_changes import module_advice, removal_plan
 from farmd.control.operations.module_changes.module_change import module_done, put_in_force
 from farmd.control.operations.module_changes.removal_plan import PlannedRemoval, RemovalSurvey
@@ -227,7 +228,8 @@ def _await_return(cluster: Clients, survey: RemovalSurvey, removal: PlannedRemov
     if application := application_of(removal.text):
         patient_client(cluster).forget_application(application)
         yield from await_removal(application)
-        return f"the application {application} is removed; each node keeps its last files in {layout.REMOVED}"
+        text = f"the application {application} is removed; each node keeps its last files in {layout.REMOVED}"
+        return ".\n".join([text, *(yield from release_databases(cluster, application, removal.text))])
     lines = [f"the settings and scripts of {name} are kept in {store.previous_version(survey.farm_toml, name)}"]
     has_mirror = False
     for node in removal.replicas:  # Only then are its directories ordinary ones again.

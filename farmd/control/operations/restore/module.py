@@ -24,6 +24,7 @@ from farmd.base.places import DEFAULT_CONFIG
 from farmd.config.farm import reader
 from farmd.config.module.values import ModuleConfig
 from farmd.control.operations.clients import Clients
+from farmd.control.operations.databases.logins import admit_applications
 from farmd.control.operations.module_changes.module_condition import condition, start_failure
 from farmd.control.operations.planning import is_busy, member_status
 from farmd.control.operations.progress import Progress, Steps, wait
@@ -292,6 +293,7 @@ def _finish(run: RestoreRun) -> Steps[None]:
     name = restore.module
     yield from _release_standby(run)
     allow_backups(run.cluster, name, restore.node)
+    yield from admit_applications(run.cluster, name)
     yield from clean_up(run.cluster, restore)
     if state.starts_standby:
         yield from wait_for_standby(run.cluster, name, state.standby)

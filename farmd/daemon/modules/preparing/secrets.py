@@ -41,6 +41,7 @@ from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute, NoBody
 from farmd.model.answers import Operation
 from farmd.model.cluster.nodes import Role
+from farmd.model.databases import LOGIN_PREFIX
 from farmd.model.rolling import ROLL_LEASE_S
 from farmd.model.runtime.callers import AccessRole
 from farmd.model.runtime.events import EventType
@@ -347,7 +348,7 @@ class ApplicationSecrets(Controller):
         if not self._list.is_stored:
             await self._catch_up()
         self._require_list(application)
-        names = sorted(values_of(self._list.entries, application))
+        names = sorted(name for name in values_of(self._list.entries, application) if not name.startswith(LOGIN_PREFIX))
         is_outdated = application in self._in_use.outdated
         return {"names": names, "is_deployed": application in self._applications, "is_outdated": is_outdated}
 
@@ -359,6 +360,8 @@ class ApplicationSecrets(Controller):
         await self._catch_up()
         self._require_list(application)
         changes = check_changes(self._list.entries, application, body.values)
+        for name in (name for name in body.values if name.startswith(LOGIN_PREFIX)):
+            raise catalogue.SECRET_NAME_RESERVED.error(name=name)
         for name in body.values.keys() - changes.keys():
             if body.values[name] is None:
                 raise catalogue.NO_SUCH_SECRET.error(name=name, application=application)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl module run`: a one-off command with an application's user, folder, environment and confinement."""
+"""`farmctl module run|shell`: a one-off command with an application's user, folder, environment and confinement."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ import typer
 from farmd.base import programs
 from farmd.base.findings.catalogue.one_offs import NOT_AN_APPLICATION, ONE_OFF_NEEDS_ROOT, ONE_OFF_TOO_EARLY
 from farmd.host import systemd
+from farmd.interfaces.cli.options import DatabaseOption
 from farmd.interfaces.cli.session import Session, verb
 from farmd.modules.apps import layout, units
 
@@ -34,6 +35,24 @@ def run(
     confinement. It gets this terminal or these streams, and farmctl exits with its status. No shell reads the
     arguments: for `$NAME` or a pipe, run `sh -c '...'`.
     """
+    _run_process(session, application, "run", command)
+
+
+@verb()
+def shell(
+    session: Session,
+    application: Annotated[str, typer.Argument(metavar="APPLICATION")],
+    arguments: Annotated[list[str] | None, typer.Argument(metavar="[-- OPTIONS...]", help="For that program")] = None,
+    database: DatabaseOption = "",
+) -> None:
+    """Open an application's database in psql, mariadb or redis-cli.
+
+    The program has the application's own login and confinement. It gets this terminal or these streams.
+    """
+    _run_process(session, application, "shell", [database, *(arguments or ())])
+
+
+def _run_process(session: Session, application: str, process: str, arguments: list[str]) -> None:
     module = session.client().module(application).data
     if "application" not in module:
         raise NOT_AN_APPLICATION.error(module=application)
@@ -42,7 +61,7 @@ def run(
         raise ONE_OFF_NEEDS_ROOT.error(module=name)
     if module["waits_for"] or not layout.folder(name).is_dir():
         raise ONE_OFF_TOO_EARLY.error(module=name, cause=module["waits_for"] or "it has no release")
-    argv = ["/bin/sh", "-c", _WAIT, "sh", *units.launcher_argv(name, 0, "run"), "--", *command]
+    argv = ["/bin/sh", "-c", _WAIT, "sh", *units.launcher_argv(name, 0, process), "--", *arguments]
     unit = layout.unit(name, "").removesuffix("@") + f".run-{secrets.token_hex(4)}.service"
     settings = units.service_settings(name)
     raise typer.Exit(_run_unit(unit, systemd.attached(argv, f"farmd: a one-off of {name}", unit, settings)))

@@ -1,0 +1,309 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The operations that replace one application's SQL databases: by a dump, or by those in a backup of their server.
+
+The new data are loaded beside the present ones while the application serves, so a bad dump changes nothing. Then the
+application stops, the databases change names, and it migrates and starts. If it does not, the names change back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from enum import StrEnum
+from functools import partial
+from pathlib import Path
+
+from farmd.base.clock import utc_text
+from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue import provisions as findings
+from farmd.base.findings.finding import reworded
+from farmd.base.phrases import listed
+from farmd.base.places import DEFAULT_CONFIG
+from farmd.config.app.reader import parse_app
+from farmd.control.operations.apps.modules import stop_everywhere
+from farmd.control.operations.apps.plan import module_texts, release_file
+from farmd.control.operations.clients import Clients
+from farmd.control.operations.databases import logins
+from farmd.control.operations.databases.servers import DatabaseServer, await_primary, on_primary, run_job, server_of
+from farmd.control.operations.module_changes.module_change import nodes_of
+from farmd.control.operations.module_changes.module_condition import condition
+from farmd.control.operations.module_changes.module_remove import StoppedModules, start_again
+from farmd.control.operations.progress import Progress, Steps, done, uninterrupted, wait
+from farmd.control.operations.restore.module import module_named
+from farmd.control.operations.restore.tasks import NodeRestore, clean_up, job_of, run_task
+from farmd.control.operations.runner import OperationKind, Run
+from farmd.model.answers import ModuleData
+from farmd.model.cluster.nodes import SILENT
+from farmd.model.databases import incoming_name
+from farmd.model.plans import ChangePlan, Needs, PlanStep, Risk
+from farmd.model.restore import RestoreTask
+from farmd.model.rolling import START_S
+from farmd.modules.apps import layout
+from farmd.modules.apps.translation import application_of, provided_databases
+from farmd.modules.databases.job import DatabaseAction, DatabaseJob
+
+
+@dataclass(frozen=True, slots=True)
+class ReplacingOrder:
+    """New data for `application`: the file `dump` of the leading node, or else a backup."""
+
+    application: str
+    dump: str = ""
+    database: str = ""
+    """For a dump: an entry of `more`. Otherwise it is for the main database. A backup replaces all."""
+    backup: str = ""
+    """Its name in the repository; "" for the newest."""
+    farm_toml: Path = DEFAULT_CONFIG
+
+
+class Phase(StrEnum):
+    """How far the data are replaced."""
+
+    LOADING = "loading"
+    EXCHANGING = "exchanging"
+    STARTING = "starting"
+    UNDOING = "undoing"
+    FINISHING = "finishing"
+    """The application may have written to the new data, so there is no way back."""
+
+
+@dataclass(slots=True)
+class ReplacingState(StoppedModules):
+    """The saved progress."""
+
+    phase: Phase = Phase.LOADING
+    suffix: str = ""
+    """Ends the names of the databases that are set aside."""
+    fetch: NodeRestore | None = None
+    served_on: list[str] = field(default_factory=list)
+    begun: list[str] = field(default_factory=list)
+    """The databases that may have been set aside."""
+    set_aside: list[str] = field(default_factory=list)
+
+
+ReplacingRun = Run[ReplacingOrder, ReplacingState]
+
+
+@dataclass(frozen=True, slots=True)
+class _Target:
+    """The databases that an order replaces."""
+
+    server: DatabaseServer
+    job: DatabaseJob
+    names: tuple[str, ...]
+    migrates: bool
+
+    @classmethod
+    def of(cls, cluster: Clients, order: ReplacingOrder) -> _Target:
+        name, modules = order.application, module_texts(cluster)
+        provided = provided_databases(modules.get(name, ""))
+        if application_of(modules.get(name, "")) != name or not provided or not (text := release_file(cluster, name)):
+            raise findings.NO_SUCH_DATABASE.error(application=name, what="database")
+        wanted, chosen = (app := parse_app(text)).database_named(order.database)
+        if not chosen or wanted.product not in provided:
+            raise findings.NO_SQL_DATABASE.error(application=name)
+        database = provided[wanted.product]
+        server = server_of(name, database, modules)
+        job = DatabaseJob(DatabaseAction.CHECK, name, database, server.unit)
+        return cls(server, job, (chosen,) if order.dump else wanted.names, bool(app.migrate))
+
+    def on_primary(self, cluster: Clients, action: DatabaseAction, what: str, source: str, target: str) -> Steps[None]:
+        yield from on_primary(
+            cluster, self.server, replace(self.job, action=action, source=source, target=target), what
+        )
+
+    def move(self, cluster: Clients, source: str, target: str) -> Steps[None]:
+        yield from self.on_primary(cluster, DatabaseAction.MOVE, f"move {source} to {target}", source, target)
+
+    def drop(self, cluster: Clients, name: str) -> Steps[None]:
+        yield from self.on_primary(cluster, DatabaseAction.DROP, f"delete {name}", "", name)
+
+
+def _plan(cluster: Clients, order: ReplacingOrder) -> ChangePlan:
+    name, target = order.application, _Target.of(cluster, order)
+    names, module = listed(target.names), target.server.module
+    source, details, basis = f"the dump {order.dump}", "", ""
+    if not order.dump:
+        source = f"the backup {order.backup}" if order.backup else "the newest backup"
+        job_of(module_named(order.farm_toml, module), order.backup)
+    elif not any(member["self"] for member in nodes_of(cluster)):
+        raise findings.DUMP_NEEDS_NODE.error(me=cluster.client().status().node)
+    steps = [
+        PlanStep("load", f"Load {source} into {module}, beside {names}. {name} serves meanwhile"),
+        PlanStep("stop", f"{name} stops on all nodes"),
+        PlanStep("exchange", f"Set {names} aside, and put the new data in its place. No other database changes"),
+        *[PlanStep("migrate", "Run the live release's `migrate`")] * target.migrates,
+        PlanStep("start", f"{name} starts. If it does not, the present data come back"),
+    ]
+    risks = [Risk("data-replaced", f"{name} stops for a moment, and gets {source}. Its present data are set aside")]
+    if away := [member["name"] for member in nodes_of(cluster) if member["state"] in SILENT]:
+        risks.append(Risk("node-away", f"The cluster cannot reach {listed(away)}", Needs.NOTHING))
+    return ChangePlan(f"Replace the database of {name}", tuple(steps), tuple(risks), details, basis)
+
+
+def _replace_data(run: ReplacingRun) -> Steps[None]:
+    state, target = run.state, _Target.of(run.cluster, run.order)
+    if state.phase is Phase.UNDOING:
+        yield from _undo(run)
+        raise findings.TASK_FAILED.error(cause="it has failed, and the earlier data are in place again")
+    try:
+        if state.phase is Phase.LOADING:
+            yield from _load(run, target)
+        if state.phase is Phase.EXCHANGING:
+            yield from _exchange(run, target)
+        if state.phase is Phase.STARTING:
+            yield from _start(run)
+    except (FarmError, KeyboardInterrupt) as error:
+        data = "Nothing has changed" if state.phase is Phase.LOADING else "The earlier data are in place again"
+        with uninterrupted():
+            yield from _undo(run)
+        if isinstance(error, FarmError):
+            raise reworded(error, next_step=f"{error.next_step.rstrip('.')}. {data}") from None
+        raise
+    kept = listed([name + state.suffix for name in target.names])
+    yield from _clean_up(run, target)
+    yield done(
+        f"{run.order.application} has the new data. Its earlier ones are the database {kept} in "
+        f"{target.server.module}; drop that when you no longer need it"
+    )
+
+
+def _load(run: ReplacingRun, target: _Target) -> Steps[None]:
+    cluster, order, state = run.cluster, run.order, run.state
+    state.suffix = "_before_" + "".join(filter(str.isdigit, utc_text(timespec="seconds")))[2:]
+    run.save()
+    login = logins.login_in(logins.secrets_of(cluster, order.application), target.job.database)
+    if login is None:
+        raise findings.NO_SUCH_DATABASE.error(application=order.application, what="login until its next deployment")
+    job = replace(target.job, login=login, action=DatabaseAction.LOAD, path=order.dump)
+    node = run.record.leader
+    if not order.dump:
+        node = yield from await_primary(cluster, target.server)
+        job = yield from _fetch_backup(run, node, replace(job, action=DatabaseAction.LOAD_BACKUP), target.server.module)
+    elif not Path(order.dump).is_file():
+        raise findings.DUMP_IS_NO_FILE.error(path=order.dump)
+    for name in target.names:
+        yield Progress("load", f"loading the new data of {name}", node)
+        yield from target.on_primary(cluster, DatabaseAction.MAKE_INCOMING, "make an empty database", name, "")
+        yield from run_job(cluster, node, replace(job, source=name, target=incoming_name(name)), f"load {name}")
+    states = _states(cluster, order.application)
+    state.served_on = [node for node, data in states.items() if data["serving"]]
+    for module in (order.application, layout.jobs_module(order.application)):
+        state.stopped[module] = [node for node, data in _states(cluster, module).items() if data["wanted"]]
+    state.phase = Phase.EXCHANGING
+    run.save()
+
+
+def _fetch_backup(run: ReplacingRun, node: str, job: DatabaseJob, module: str) -> Steps[DatabaseJob]:
+    """Have `node` fetch the ordered backup of `module`, and return `job` with the place of its files."""
+    restore_job, state = job_of(module_named(run.order.farm_toml, module), run.order.backup), run.state
+    if state.fetch is not None:  # A server has run on that copy.
+        yield from clean_up(run.cluster, state.fetch)
+    state.fetch = fetch = NodeRestore(module, node, restore_job.timeout_s)
+    run.save()
+    yield Progress("fetch", f"{node} fetches the backup of {module}", node, within_s=fetch.task_s)
+    fetched = yield from run_task(run.cluster, fetch, RestoreTask.FETCH, restore_job)
+    return replace(job, path=fetched.fetched_in, directories=restore_job.directories)
+
+
+def _exchange(run: ReplacingRun, target: _Target) -> Steps[None]:
+    cluster, state = run.cluster, run.state
+    yield from _stop(run)
+    for name in target.names:
+        yield Progress("exchange", f"setting {name} aside, and putting the new data in its place")
+        yield from _set_aside(run, target, name)
+        yield from target.move(cluster, incoming_name(name), name)
+    if target.migrates and (nodes := state.served_on or state.stopped[run.order.application]):
+        yield Progress("migrate", f"{nodes[0]}: running migrate", nodes[0])
+        yield from run_job(cluster, nodes[0], replace(target.job, action=DatabaseAction.MIGRATE), "run migrate")
+    state.phase = Phase.STARTING
+    run.save()
+
+
+def _stop(run: ReplacingRun) -> Steps[None]:
+    for module, nodes in run.state.stopped.items():
+        if nodes:
+            yield from stop_everywhere(run.cluster, module)
+
+
+def _set_aside(run: ReplacingRun, target: _Target, name: str) -> Steps[None]:
+    state = run.state
+    if name not in state.set_aside:
+        state.begun = list(dict.fromkeys((*state.begun, name)))
+        run.save()
+        yield from target.move(run.cluster, name, name + state.suffix)
+        state.set_aside.append(name)
+        run.save()
+
+
+def _start(run: ReplacingRun) -> Steps[None]:
+    """Start the application where it ran. Raises FarmError if it has served before, and now does nowhere."""
+    name, state = run.order.application, run.state
+    yield from start_again(run.cluster, StoppedModules(dict(state.stopped)))
+    if state.served_on and not (
+        yield from wait(partial(_serves, run.cluster, name), 2 * START_S, what=f"{name} to serve")
+    ):
+        cause = next(map(condition, _states(run.cluster, name, state.served_on).values()), "no node answers")
+        raise findings.NEW_DATA_DO_NOT_WORK.error(application=name, cause=cause)
+    state.phase = Phase.FINISHING
+    run.save()
+
+
+def _undo(run: ReplacingRun) -> Steps[None]:
+    """Bring the earlier data back, unless the new ones have served, and let the application run as it did."""
+    state, target = run.state, _Target.of(run.cluster, run.order)
+    if state.phase not in (Phase.LOADING, Phase.FINISHING):
+        state.phase = Phase.UNDOING
+        run.save()
+        if state.begun:
+            yield from _stop(run)
+        for name in list(state.begun):
+            yield Progress("undo", f"bringing the earlier data of {name} back")
+            yield from _set_aside(run, target, name)
+            yield from target.move(run.cluster, name + state.suffix, name)
+            state.begun.remove(name)
+            run.save()
+            yield from target.drop(run.cluster, name + state.suffix)
+        yield from start_again(run.cluster, state)
+    yield from _clean_up(run, target)
+
+
+def _clean_up(run: ReplacingRun, target: _Target) -> Steps[None]:
+    """Delete the fetched backup and the loaded copies. A failure only leaves them on the disk."""
+    if run.state.fetch is not None:
+        yield from clean_up(run.cluster, run.state.fetch)
+    with suppress(FarmError):
+        for name in target.names:
+            yield from target.drop(run.cluster, incoming_name(name))
+    run.state = ReplacingState()
+    run.save()
+
+
+def _states(cluster: Clients, module: str, only: Collection[str] = ()) -> dict[str, ModuleData]:
+    states = {}
+    for member in nodes_of(cluster):
+        if member["state"] not in SILENT and (not only or member["name"] in only):
+            with suppress(FarmError):
+                states[member["name"]] = cluster.on(member["name"]).client().module(module).data
+    return states
+
+
+def _serves(cluster: Clients, module: str) -> bool:
+    states = _states(cluster, module).values()
+    return any(data["serving"] and all(check["state"] == "up" for check in data["checks"]) for data in states)
+
+
+IMPORT = OperationKind(
+    order=ReplacingOrder,
+    state=ReplacingState,
+    steps=_replace_data,
+    what=lambda order: f"import into the database of {order.application}",
+    command="module import",
+    plan=_plan,
+    undo=_undo,
+    owns_modules=True,
+)
+RESTORE = replace(
+    IMPORT, what=lambda order: f"restore of the database of {order.application}", command="module restore"
+)

@@ -1,0 +1,65 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`python -m farmd.modules.databases FOLDER`: carries out one `DatabaseJob`, as root."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from farmd.base import programs
+from farmd.base.findings.catalogue.provisions import NEW_DATA_DO_NOT_WORK
+from farmd.base.phrases import last_line
+from farmd.base.privacy import private
+from farmd.config.app.values import MIGRATE
+from farmd.host import systemd, tasks
+from farmd.model.databases import Product, incoming_name
+from farmd.modules.apps import layout, units
+from farmd.modules.databases import loading, redis
+from farmd.modules.databases.job import TASK_UNIT, DatabaseAction, DatabaseJob
+from farmd.modules.databases.mariadb import MariaDb
+from farmd.modules.databases.postgresql import PostgreSql
+from farmd.modules.databases.sql_server import SqlServer
+
+
+def carry_out(job: DatabaseJob) -> Mapping[str, Any] | None:
+    """Do what `job` says, and return its result. Raises FarmError and OSError."""
+    if job.database.product is Product.REDIS:
+        return redis.carry_out(job)
+    server: SqlServer = PostgreSql(job) if job.database.product is Product.POSTGRESQL else MariaDb(job)
+    match job.action:
+        case DatabaseAction.BEGIN:
+            server.start()
+        case DatabaseAction.CHECK:
+            server.check()
+        case DatabaseAction.PROVIDE:
+            server.check()
+            return {"made": server.provide()}
+        case DatabaseAction.LOCK:
+            server.lock(job.users)
+        case DatabaseAction.MAKE_INCOMING:
+            server.drop(incoming_name(job.source))
+            server.make_incoming(job.source)
+        case DatabaseAction.LOAD:
+            loading.load_file(job)
+        case DatabaseAction.LOAD_BACKUP:
+            loading.load_backup(job, *server.dump_of_copy(job.source))
+        case DatabaseAction.MOVE:
+            server.move(job.source, job.target)
+        case DatabaseAction.DROP:
+            server.drop(job.target)
+        case DatabaseAction.MIGRATE:
+            _migrate(job.application)
+    return None
+
+
+def _migrate(name: str) -> None:
+    settings = [*units.service_settings(name), ("BindsTo", TASK_UNIT)]
+    argv = units.launcher_argv(name, 0, MIGRATE)
+    end = programs.run(systemd.attached(argv, f"farmd: migrate of {name}", layout.command_unit(name), settings))
+    if end.status:
+        cause = f"`migrate` fails: {private(last_line((end.errors or end.output).encode()))}"
+        raise NEW_DATA_DO_NOT_WORK.error(application=name, cause=cause)
+
+
+if __name__ == "__main__":
+    tasks.run_task(DatabaseJob, carry_out)
