@@ -24,7 +24,8 @@ from farmd.modules.databases.sql_server import SqlServer
 def carry_out(job: DatabaseJob) -> Mapping[str, Any] | None:
     """Do what `job` says, and return its result. Raises FarmError and OSError."""
     if job.database.product is Product.REDIS:
-        return redis.carry_out(job)
+        redis.carry_out(job)
+        return None
     server: SqlServer = PostgreSql(job) if job.database.product is Product.POSTGRESQL else MariaDb(job)
     match job.action:
         case DatabaseAction.BEGIN:

@@ -124,8 +124,9 @@ def _load(job: DatabaseJob, lines: Iterable[bytes], progress: Callable[[int], st
     options = _as_application(job, variables | {"PGOPTIONS": _PG_OPTIONS})
     sent, told_s = 0, time.monotonic()
     with tempfile.TemporaryFile() as errors, tempfile.TemporaryFile() as output:
-        streams = {"stdin": subprocess.PIPE, "stdout": output, "stderr": errors}
-        client = subprocess.Popen([*argv, *_OPTIONS[product]], _BUFFER_BYTES, **streams, **options)
+        options |= {"stdin": subprocess.PIPE, "stdout": output, "stderr": errors}
+        client = subprocess.Popen([*argv, *_OPTIONS[product]], _BUFFER_BYTES, **options)
+        assert client.stdin is not None
         try:
             with suppress(BrokenPipeError), client.stdin:
                 for line in (dumps.for_postgresql if product is Product.POSTGRESQL else dumps.for_mariadb)(lines):
