@@ -79,6 +79,7 @@ SUBJECTS = {
     "farmd/host": f"{_NETWORK} {_MODULES} lab/balancing servers/transient_units servers/updates",
     # Applications and their data.
     "farmd/modules": f"{_MODULES} {_DATABASES} servers/application_jobs",
+    "farmd/modules/databases": "servers/application_databases",
     "farmd/modules/apps": "servers/application* servers/upload_application servers/leaving servers/removals",
     "farmd/modules/compose": "servers/compose* servers/upload_stack",
     "farmd/modules/libvirt": "servers/libvirt*",

@@ -41,7 +41,7 @@ def lab(module_servers, package):
 def refusal(ledger, command):
     done = ledger.run(f"farmctl --json {command}")
     assert done.returncode, done.stdout
-    return json.loads(done.stdout.splitlines()[-1] if "\n}" not in done.stdout else done.stdout)["error"]["finding"]
+    return json.loads(done.stderr.splitlines()[-1])["data"]["finding"]
 
 
 def primary_of(lab, module):

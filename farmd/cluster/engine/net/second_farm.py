@@ -46,8 +46,10 @@ def _refuse_second_farm(config: FarmConfig, ring: KeyRing, transport: Transport)
     # The other farm has a timing of its own, which may be slower than ours.
     end_ns = boot_ns() + 2 * max(config.timing.lease_ns, TIMINGS["fast"].lease_ns)
     while (left_ns := end_ns - boot_ns()) > 0:
-        twins = filter(None, map(transport.twin, transport.sockets))
-        select.select([*transport.sockets, *twins], [], [], left_ns / 1e9)
+        arrivals = select.poll()
+        for sock in (*transport.sockets, *filter(None, map(transport.twin, transport.sockets))):
+            arrivals.register(sock, select.POLLIN)
+        arrivals.poll(left_ns / 1e6)
         for sock in transport.sockets:
             for _, datagram, source in transport.receive(sock, _AT_ONCE):
                 opened = channel.open(datagram, boot_ns())

@@ -157,10 +157,8 @@ def plan_mirror(
 
 
 def check_provisions(cluster: Clients, provisions: Provisions) -> None:
-    """Raise Refused if a firewall is in the way of a new mirror, or a server would refuse a database."""
+    """Raise Refused if a server that exists would refuse a database."""
     modules = module_texts(cluster)
-    for new in provisions.mirrors.values():
-        patient_client(cluster.on(new.primary)).examine_mirror([], new.standby, new.mirror_port)
     for database in provisions.databases:
         if database.names and database.module in modules:
             server = servers.server_of(provisions.application, database, modules)

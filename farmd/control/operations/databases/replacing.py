@@ -57,7 +57,7 @@ class ReplacingOrder:
     farm_toml: Path = DEFAULT_CONFIG
 
 
-class Phase(StrEnum):
+class ReplacingPhase(StrEnum):
     """How far the data are replaced."""
 
     LOADING = "loading"
@@ -72,7 +72,7 @@ class Phase(StrEnum):
 class ReplacingState(StoppedModules):
     """The saved progress."""
 
-    phase: Phase = Phase.LOADING
+    phase: ReplacingPhase = ReplacingPhase.LOADING
     suffix: str = ""
     """Ends the names of the databases that are set aside."""
     fetch: NodeRestore | None = None
@@ -86,7 +86,7 @@ ReplacingRun = Run[ReplacingOrder, ReplacingState]
 
 
 @dataclass(frozen=True, slots=True)
-class _Target:
+class _Databases:
     """The databases that an order replaces."""
 
     server: DatabaseServer
@@ -95,7 +95,7 @@ class _Target:
     migrates: bool
 
     @classmethod
-    def of(cls, cluster: Clients, order: ReplacingOrder) -> _Target:
+    def of(cls, cluster: Clients, order: ReplacingOrder) -> _Databases:
         name, modules = order.application, module_texts(cluster)
         provided = provided_databases(modules.get(name, ""))
         if application_of(modules.get(name, "")) != name or not provided or not (text := release_file(cluster, name)):
@@ -121,7 +121,7 @@ class _Target:
 
 
 def _plan(cluster: Clients, order: ReplacingOrder) -> ChangePlan:
-    name, target = order.application, _Target.of(cluster, order)
+    name, target = order.application, _Databases.of(cluster, order)
     names, module = listed(target.names), target.server.module
     source, details, basis = f"the dump {order.dump}", "", ""
     if not order.dump:
@@ -143,19 +143,19 @@ def _plan(cluster: Clients, order: ReplacingOrder) -> ChangePlan:
 
 
 def _replace_data(run: ReplacingRun) -> Steps[None]:
-    state, target = run.state, _Target.of(run.cluster, run.order)
-    if state.phase is Phase.UNDOING:
+    state, target = run.state, _Databases.of(run.cluster, run.order)
+    if state.phase is ReplacingPhase.UNDOING:
         yield from _undo(run)
         raise findings.TASK_FAILED.error(cause="it has failed, and the earlier data are in place again")
     try:
-        if state.phase is Phase.LOADING:
+        if state.phase is ReplacingPhase.LOADING:
             yield from _load(run, target)
-        if state.phase is Phase.EXCHANGING:
+        if state.phase is ReplacingPhase.EXCHANGING:
             yield from _exchange(run, target)
-        if state.phase is Phase.STARTING:
+        if state.phase is ReplacingPhase.STARTING:
             yield from _start(run)
     except (FarmError, KeyboardInterrupt) as error:
-        data = "Nothing has changed" if state.phase is Phase.LOADING else "The earlier data are in place again"
+        data = "Nothing has changed" if state.phase is ReplacingPhase.LOADING else "The earlier data are in place again"
         with uninterrupted():
             yield from _undo(run)
         if isinstance(error, FarmError):
@@ -169,7 +169,7 @@ def _replace_data(run: ReplacingRun) -> Steps[None]:
     )
 
 
-def _load(run: ReplacingRun, target: _Target) -> Steps[None]:
+def _load(run: ReplacingRun, target: _Databases) -> Steps[None]:
     cluster, order, state = run.cluster, run.order, run.state
     state.suffix = "_before_" + "".join(filter(str.isdigit, utc_text(timespec="seconds")))[2:]
     run.save()
@@ -191,7 +191,7 @@ def _load(run: ReplacingRun, target: _Target) -> Steps[None]:
     state.served_on = [node for node, data in states.items() if data["serving"]]
     for module in (order.application, layout.jobs_module(order.application)):
         state.stopped[module] = [node for node, data in _states(cluster, module).items() if data["wanted"]]
-    state.phase = Phase.EXCHANGING
+    state.phase = ReplacingPhase.EXCHANGING
     run.save()
 
 
@@ -207,7 +207,7 @@ def _fetch_backup(run: ReplacingRun, node: str, job: DatabaseJob, module: str) -
     return replace(job, path=fetched.fetched_in, directories=restore_job.directories)
 
 
-def _exchange(run: ReplacingRun, target: _Target) -> Steps[None]:
+def _exchange(run: ReplacingRun, target: _Databases) -> Steps[None]:
     cluster, state = run.cluster, run.state
     yield from _stop(run)
     for name in target.names:
@@ -217,7 +217,7 @@ def _exchange(run: ReplacingRun, target: _Target) -> Steps[None]:
     if target.migrates and (nodes := state.served_on or state.stopped[run.order.application]):
         yield Progress("migrate", f"{nodes[0]}: running migrate", nodes[0])
         yield from run_job(cluster, nodes[0], replace(target.job, action=DatabaseAction.MIGRATE), "run migrate")
-    state.phase = Phase.STARTING
+    state.phase = ReplacingPhase.STARTING
     run.save()
 
 
@@ -227,7 +227,7 @@ def _stop(run: ReplacingRun) -> Steps[None]:
             yield from stop_everywhere(run.cluster, module)
 
 
-def _set_aside(run: ReplacingRun, target: _Target, name: str) -> Steps[None]:
+def _set_aside(run: ReplacingRun, target: _Databases, name: str) -> Steps[None]:
     state = run.state
     if name not in state.set_aside:
         state.begun = list(dict.fromkeys((*state.begun, name)))
@@ -246,15 +246,15 @@ def _start(run: ReplacingRun) -> Steps[None]:
     ):
         cause = next(map(condition, _states(run.cluster, name, state.served_on).values()), "no node answers")
         raise findings.NEW_DATA_DO_NOT_WORK.error(application=name, cause=cause)
-    state.phase = Phase.FINISHING
+    state.phase = ReplacingPhase.FINISHING
     run.save()
 
 
 def _undo(run: ReplacingRun) -> Steps[None]:
     """Bring the earlier data back, unless the new ones have served, and let the application run as it did."""
-    state, target = run.state, _Target.of(run.cluster, run.order)
-    if state.phase not in (Phase.LOADING, Phase.FINISHING):
-        state.phase = Phase.UNDOING
+    state, target = run.state, _Databases.of(run.cluster, run.order)
+    if state.phase not in (ReplacingPhase.LOADING, ReplacingPhase.FINISHING):
+        state.phase = ReplacingPhase.UNDOING
         run.save()
         if state.begun:
             yield from _stop(run)
@@ -269,7 +269,7 @@ def _undo(run: ReplacingRun) -> Steps[None]:
     yield from _clean_up(run, target)
 
 
-def _clean_up(run: ReplacingRun, target: _Target) -> Steps[None]:
+def _clean_up(run: ReplacingRun, target: _Databases) -> Steps[None]:
     """Delete the fetched backup and the loaded copies. A failure only leaves them on the disk."""
     if run.state.fetch is not None:
         yield from clean_up(run.cluster, run.state.fetch)

@@ -293,7 +293,8 @@ def _finish(run: RestoreRun) -> Steps[None]:
     name = restore.module
     yield from _release_standby(run)
     allow_backups(run.cluster, name, restore.node)
-    yield from admit_applications(run.cluster, name)
+    if any(db.module == name for module in reader.load(run.order.farm_toml).modules for db in module.databases):
+        yield from admit_applications(run.cluster, name)
     yield from clean_up(run.cluster, restore)
     if state.starts_standby:
         yield from wait_for_standby(run.cluster, name, state.standby)
