@@ -17,6 +17,7 @@ nav:
       - start/django.md
   - Sites:
       - how-to/application.md
+      - how-to/application-database.md
       - how-to/deploy.md
       - how-to/proxy.md
       - how-to/uploads.md

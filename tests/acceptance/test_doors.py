@@ -20,7 +20,8 @@ pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
 PACKAGE = "/opt/given/farmd.deb"
 FILES = {
     "/opt/given/release/index.html": "new\n",
-    "/opt/given/shop/farm-app.toml": 'name = "shop"\nhosts = ["shop.example"]\n[web]\ncommand = "./serve $PORT"\n',
+    "/opt/given/shop/farm-app.toml": 'name = "shop"\nhosts = ["shop.example"]\n[web]\ncommand = "./serve $PORT"\n'
+    '[timer.t]\ncommand = "true"\nschedule = "never"\n',
     "/opt/given/cache/module.toml": 'services = ["cron"]\n',
 }
 
@@ -129,6 +130,10 @@ CASES = [
     Case("restart-all", "module restart nginx --node all", NGINX),
     Case("roll", "module roll nginx update", NGINX | {"script": "update"}, "no-such-script"),
     Case("restore", "module restore db", DB, "no-backup-command"),
+    Case("restore-database", "", {"application": "db"}, "no-such-database"),
+    Case("restore-database", "module restore db --database cache", None, "no-such-database"),
+    Case("import", "module import db release/index.html", {"application": "db", "dump": "/x"}, "no-such-database"),
+    Case("password", "module password db", {"application": "db"}, "no-such-database"),
     Case("secret", "module secret shop KEY --unset", {"application": "shop", "proposal": ""}),
     Case("add-module", "module add ./cache"),
     Case("add-module", f"module add haproxy --vip {VIP + 2}", ends="unit-not-installed"),
@@ -243,8 +248,8 @@ def test_nothing_has_changed(site, doors, state):
 
 def test_a_release_is_refused_by_the_first_step_as_by_the_dry_run(site, doors, state):
     """farmd may not read the caller's folder, so the plan of an application has the review as its first step."""
-    for options in (["--dry-run"], []):
-        assert doors.farmctl("node1", f"deploy shop --vip {VIP + 1}", *options).refusal == "haproxy-missing"
+    for options in (["--dry-run"], ["--yes"]):
+        assert doors.farmctl("node1", f"deploy shop --vip {VIP + 1}", *options).refusal == "config"
     assert state_of(site, doors)["node1"][0] == state["node1"][0]
 
 

@@ -129,7 +129,7 @@ def test_a_new_password_fails_no_request_and_ends_the_old_one(lab):
 def test_a_dump_of_another_server_is_imported_and_a_bad_one_changes_nothing(lab):
     shop, node = Ledger(lab, "shop"), primary_of(lab, "postgresql")
     copy = "createuser old; runuser -u postgres -- createdb -O old old; runuser -u postgres -- pg_dump -O shop |"
-    load = "runuser -u postgres -- psql -v ON_ERROR_STOP=1 old -f - -c 'TRUNCATE book_entry'"
+    load = "runuser -u postgres -- psql -v ON_ERROR_STOP=1 old -f - -c 'RESET ALL; TRUNCATE book_entry'"
     load += " -c 'INSERT INTO book_entry VALUES (41), (42); ALTER TABLE book_entry OWNER TO old'"
     shop.must(f"{AS_POSTGRES}{copy} {load}", node)
     shop.must(f"{AS_POSTGRES}pg_dump -Fc old >/opt/old.dump; {AS_POSTGRES}pg_dump -C old >/opt/old.sql", node)

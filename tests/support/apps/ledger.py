@@ -7,7 +7,9 @@ import itertools
 import re
 import threading
 import time
+from functools import partial
 
+from farmd.base.net import tls
 from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
@@ -62,8 +64,12 @@ urlpatterns = [
 class Ledger:
     """The project as the application `name`, in a folder of node1."""
 
-    def __init__(self, lab, name):
-        self.lab, self.name, self.folder, self.host = lab, name, f"/opt/{name}", f"{name}.example"
+    def __init__(self, lab, name, host=""):
+        """With a `host`, it is another project with the same pages, in HTTPS."""
+        self.lab, self.name, self.folder, self.host = lab, name, f"/opt/{name}", host or f"{name}.example"
+        self._connect = (
+            partial(http.client.HTTPSConnection, context=tls.unchecked()) if host else http.client.HTTPConnection
+        )
 
     def write_file(self, databases, packages=("python3-psycopg2",)):
         """Write the project. `databases` is the TOML for them."""
@@ -86,7 +92,9 @@ command = "gunicorn --threads 4 --bind 0.0.0.0:$PORT 'django.core.wsgi:get_wsgi_
 
     def run(self, command, node="node1"):
         """Run a shell command without a terminal, and return its process."""
-        return self.lab.server(node).run(["bash", "-ec", f"cd {self.folder} || true; {command}"], timeout=600)
+        return self.lab.server(node).run(
+            ["bash", "-ec", f"mkdir -p {self.folder}; cd {self.folder}; {command}"], timeout=600
+        )
 
     def must(self, command, node="node1"):
         done = self.run(command, node)
@@ -98,7 +106,7 @@ command = "gunicorn --threads 4 --bind 0.0.0.0:$PORT 'django.core.wsgi:get_wsgi_
         return netns.in_namespace(self.lab.plan.host("client1").namespace, lambda: self._get(path))
 
     def _get(self, path):
-        with contextlib.closing(http.client.HTTPConnection(str(VIP), timeout=10)) as connection:
+        with contextlib.closing(self._connect(str(VIP), timeout=10)) as connection:
             try:
                 connection.request("GET", path, headers={"Host": self.host})
                 answer = connection.getresponse()

@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """The repositories of the guide's two applications, as scripts that make them on a server."""
 
+import json
+import re
+
 from farmd.lab.plan import SITE_NAME
 from tests.servers.documents import recipe
 from tests.servers.terminal import in_lab
@@ -9,6 +12,7 @@ GUIDE, APPLICATIONS = "start/django.md", "how-to/application.md"
 WITH_UPLOADS = ', "/media/" = "media" }\nuploads = ["media"]'
 SHOP, CHAT = "/opt/shop", "/opt/chat"
 DOMAIN = SITE_NAME.removeprefix("www.")
+IN_WHEEL = ("gunicorn", "python3-django", "python3-psycopg2", "python3-redis")
 TIMER_S = 30
 JOB_S = 4
 
@@ -53,6 +57,20 @@ def page(request):
     return HttpResponse(text, headers={"Farm-Node": socket.gethostname(), "Farm-Release": RELEASE})
 
 urlpatterns += [path(name, page) for name in ("up", "article", "order", "favicon.ico")]
+"""
+_WRITES = """
+from django.core.cache import cache
+
+def write(request, number):
+    Order.objects.get_or_create(id=number)
+    cache.set(number, True, None)
+    return HttpResponse()
+
+def rows(request):
+    numbers = list(Order.objects.values_list("id", flat=True))
+    return HttpResponse(" ".join(map(str, cache.get_many(numbers) if request.path == "/keys" else numbers)))
+
+urlpatterns += [path("write/<int:number>", write), path("rows", rows), path("keys", rows)]
 """
 _MODELS = """
 from django.db import models
@@ -117,12 +135,16 @@ def _guides_file(words, guide=GUIDE):
 def make_shop(*, is_as_on_page=False):
     """Return the script that makes the Django project. Its timer runs every `TIMER_S`.
 
-    Unless it `is_as_on_page`, it has no uploads, and takes its database's host from the environment.
+    Unless it `is_as_on_page`, it has no uploads, and gets nothing provided: its secrets name a database of the test's.
     """
     app_file = _guides_file("[timer.cleanup]").replace('"daily"', f'"*:*:0/{TIMER_S}"')
+    if is_as_on_page:
+        app_file = app_file.replace('["python3-venv"]', json.dumps(["python3-venv", *IN_WHEEL]))
+    else:
+        app_file = re.sub(r"(?m)^(packages|databases|random_secrets) = .*\n", "", app_file).replace(WITH_UPLOADS, " }")
     files = {
         "shop/settings.py": (_guides_file("DATABASES") if is_as_on_page else _SETTINGS) + _OWN_APP,
-        "shop/urls.py": (_guides_file("urlpatterns") if is_as_on_page else "") + _URLS,
+        "shop/urls.py": _guides_file("urlpatterns") + _URLS + _WRITES if is_as_on_page else _URLS,
         "orders/models.py": _MODELS,
         "orders/management/commands/send_mail.py": _WORKER,
         "orders/management/commands/clearsessions.py": _TIMER,
@@ -130,11 +152,11 @@ def make_shop(*, is_as_on_page=False):
         "orders/static/tab.js": "// tab",
         "orders/static/logo.svg": "<svg/>",
         ".gitignore": "__pycache__",
-        "farm-app.toml": app_file if is_as_on_page else app_file.replace(WITH_UPLOADS, " }"),
+        "farm-app.toml": app_file,
     }
     script = f"{_WHEEL}\ndjango-admin startproject shop .; python3 manage.py startapp orders\n"
     script += "".join(_append(path, text) for path, text in files.items())
-    no_database = "SECRET_KEY=x DATABASE_HOST=/none DATABASE_PASSWORD="
+    no_database = "SECRET_KEY=x DATABASE_HOST=/none DATABASE_PASSWORD= PGHOST=/none PGDATABASE=x REDIS_URL=x"
     return f"{script}\n{no_database} python3 manage.py makemigrations orders{_COMMIT}"
 
 
