@@ -153,7 +153,7 @@ def _consent_to(provisions: Provisions, order: AppOrder, given: Consent) -> Cons
     consent = replace(given, plan="")
     # An upload has no room for consent.
     if (order.is_restricted and provisions.addition) or (order.archive and provisions.plan.risks):
-        cause = f"it does not have {provisions.addition} as this release needs it"
+        cause = f"the release adds {provisions.addition}"
         raise findings.APPLICATION_NOT_PERMITTED.error(application=order.name, cause=cause)
     require_consent(provisions.plan, consent)
     return consent

@@ -67,7 +67,7 @@ class Provisions:
     def addition(self) -> str:
         """The first thing that only an administrator may add, or ""."""
         names = [*self.new_packages, *(name for names in self.lacking.values() for name in names)]
-        additions = [f"the database {database.product.brand}" for database in self.databases]
+        additions = [f"a database or an extension in {database.product.brand}" for database in self.databases]
         return next(iter([*additions, *(f"the package {name}" for name in names)]), "")
 
     @property

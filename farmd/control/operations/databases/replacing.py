@@ -51,7 +51,7 @@ class ReplacingOrder:
     application: str
     dump: str = ""
     database: str = ""
-    """For a dump: an entry of `more`. Otherwise it is for the main database. A backup replaces all."""
+    """An entry of `more`. Otherwise a dump is for the main database, and a backup for all."""
     backup: str = ""
     """Its name in the repository; "" for the newest."""
     farm_toml: Path = DEFAULT_CONFIG
@@ -65,7 +65,7 @@ class ReplacingPhase(StrEnum):
     STARTING = "starting"
     UNDOING = "undoing"
     FINISHING = "finishing"
-    """The application may have written to the new data, so there is no way back."""
+    """The application has served with the new data, so there is no way back."""
 
 
 @dataclass(slots=True)
@@ -73,13 +73,20 @@ class ReplacingState(StoppedModules):
     """The saved progress."""
 
     phase: ReplacingPhase = ReplacingPhase.LOADING
-    suffix: str = ""
-    """Ends the names of the databases that are set aside."""
+    stamp: str = ""
+    """The time in the names of the databases that are set aside."""
     fetch: NodeRestore | None = None
     served_on: list[str] = field(default_factory=list)
     begun: list[str] = field(default_factory=list)
     """The databases that may have been set aside."""
     set_aside: list[str] = field(default_factory=list)
+    """Their names, once they are complete."""
+    has_started: bool = False
+    """The application may have written to the new data."""
+
+    def aside(self, name: str, word: str = "before") -> str:
+        """Return the name under which the database `name` is set aside."""
+        return f"{name}_{word}_{self.stamp}"
 
 
 ReplacingRun = Run[ReplacingOrder, ReplacingState]
@@ -106,7 +113,8 @@ class _Databases:
         database = provided[wanted.product]
         server = server_of(name, database, modules)
         job = DatabaseJob(DatabaseAction.CHECK, name, database, server.unit)
-        return cls(server, job, (chosen,) if order.dump else wanted.names, bool(app.migrate))
+        is_whole = not order.dump and order.database in ("", wanted.product)
+        return cls(server, job, wanted.names if is_whole else (chosen,), bool(app.migrate))
 
     def on_primary(self, cluster: Clients, action: DatabaseAction, what: str, source: str, target: str) -> Steps[None]:
         yield from on_primary(
@@ -161,7 +169,7 @@ def _replace_data(run: ReplacingRun) -> Steps[None]:
         if isinstance(error, FarmError):
             raise reworded(error, next_step=f"{error.next_step.rstrip('.')}. {data}") from None
         raise
-    kept = listed([name + state.suffix for name in target.names])
+    kept = listed([state.aside(name) for name in target.names])
     yield from _clean_up(run, target)
     yield done(
         f"{run.order.application} has the new data. Its earlier ones are the database {kept} in "
@@ -171,7 +179,7 @@ def _replace_data(run: ReplacingRun) -> Steps[None]:
 
 def _load(run: ReplacingRun, target: _Databases) -> Steps[None]:
     cluster, order, state = run.cluster, run.order, run.state
-    state.suffix = "_before_" + "".join(filter(str.isdigit, utc_text(timespec="seconds")))[2:]
+    state.stamp = "".join(filter(str.isdigit, utc_text(timespec="seconds")))[2:]
     run.save()
     login = logins.login_in(logins.secrets_of(cluster, order.application), target.job.database)
     if login is None:
@@ -212,12 +220,14 @@ def _exchange(run: ReplacingRun, target: _Databases) -> Steps[None]:
     yield from _stop(run)
     for name in target.names:
         yield Progress("exchange", f"setting {name} aside, and putting the new data in its place")
-        yield from _set_aside(run, target, name)
+        state.begun = list(dict.fromkeys((*state.begun, name)))
+        run.save()
+        yield from _set_aside(run, target, name, state.aside(name))
         yield from target.move(cluster, incoming_name(name), name)
     if target.migrates and (nodes := state.served_on or state.stopped[run.order.application]):
         yield Progress("migrate", f"{nodes[0]}: running migrate", nodes[0])
         yield from run_job(cluster, nodes[0], replace(target.job, action=DatabaseAction.MIGRATE), "run migrate")
-    state.phase = ReplacingPhase.STARTING
+    state.phase, state.has_started = ReplacingPhase.STARTING, True
     run.save()
 
 
@@ -227,13 +237,10 @@ def _stop(run: ReplacingRun) -> Steps[None]:
             yield from stop_everywhere(run.cluster, module)
 
 
-def _set_aside(run: ReplacingRun, target: _Databases, name: str) -> Steps[None]:
-    state = run.state
-    if name not in state.set_aside:
-        state.begun = list(dict.fromkeys((*state.begun, name)))
-        run.save()
-        yield from target.move(run.cluster, name, name + state.suffix)
-        state.set_aside.append(name)
+def _set_aside(run: ReplacingRun, target: _Databases, name: str, aside: str) -> Steps[None]:
+    if aside not in run.state.set_aside:
+        yield from target.move(run.cluster, name, aside)
+        run.state.set_aside.append(aside)
         run.save()
 
 
@@ -260,11 +267,14 @@ def _undo(run: ReplacingRun) -> Steps[None]:
             yield from _stop(run)
         for name in list(state.begun):
             yield Progress("undo", f"bringing the earlier data of {name} back")
-            yield from _set_aside(run, target, name)
-            yield from target.move(run.cluster, name + state.suffix, name)
+            yield from _set_aside(run, target, name, state.aside(name))
+            if state.has_started:
+                yield from _set_aside(run, target, name, failed := state.aside(name, "failed"))
+                yield Progress("undo", f"the new data are kept as the database {failed}", kind="remark")
+            yield from target.move(run.cluster, state.aside(name), name)
             state.begun.remove(name)
             run.save()
-            yield from target.drop(run.cluster, name + state.suffix)
+            yield from target.drop(run.cluster, state.aside(name))
         yield from start_again(run.cluster, state)
     yield from _clean_up(run, target)
 
