@@ -29,7 +29,7 @@ from farmd.control.revisions.change_lock import has_majority
 from farmd.model.answers import MemberData, ModuleData, RuleData
 from farmd.model.cluster.nodes import SILENT, Role
 from farmd.model.plans import ChangePlan, PlanStep, Risk
-from farmd.modules.apps.translation import application_of, module_values
+from farmd.modules.apps.translation import application_of, module_values, provided_databases
 
 _RESTART_S, _AGAIN_S = 5.0, 0.3
 
@@ -117,7 +117,15 @@ class RemovalSurvey:
         nodes = [name for name, member in self._members.items() if member["role"] == Role.NODE]
         for node in (node for node in nodes if self.is_managed and node not in self._states):
             steps.append(PlanStep("later", f"{node} does not answer, and does its part when it is back", node))
-        return steps, [Risk("module-removed", self._cost(removal)) for removal in removals]
+        risks = [Risk("module-removed", self._cost(removal)) for removal in removals]
+        removed = {module for removal in removals for module in removal.modules}
+        for name, text in self._configuration["modules"].items():
+            used = removed.intersection(database.module for database in provided_databases(text).values())
+            if used and name not in removed:
+                risks.append(
+                    Risk("database-in-use", f"{name} has its database in {listed(sorted(used))}, and will fail")
+                )
+        return steps, risks
 
     def afterwards(self, removal: PlannedRemoval) -> Iterator[PlanStep]:
         """Yield what runs where after `removal`, and where its data are."""
