@@ -30,6 +30,7 @@ from farmd.model.answers import MemberData, ModuleData, RuleData
 from farmd.model.cluster.nodes import SILENT, Role
 from farmd.model.plans import ChangePlan, PlanStep, Risk
 from farmd.modules.apps.translation import application_of, module_values, provided_databases
+from farmd.modules.databases.job import REDIS_FOLDERS
 
 _RESTART_S, _AGAIN_S = 5.0, 0.3
 
@@ -168,6 +169,8 @@ class RemovalSurvey:
             removal = replace(removal, modules=tuple(modules))
         elif not (folder := self.farm_toml.parent / "modules" / name).is_dir():
             raise MODULE_FOLDER_MISSING.error(module=name, folder=folder)
+        if any(Path(path).is_relative_to(REDIS_FOLDERS) for path in module_values(removal.text).get("directories", ())):
+            may_keep = False  # Only its module tells that unit where its settings are.
         kept = {node: units for node in removal.states if may_keep and (units := self._kept[node].get(name))}
         if module_values(removal.text).get("mode") == "mirror" or _has_mirror(removal.states):
             removal = self._with_replicas(removal)
