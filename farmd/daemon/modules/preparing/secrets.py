@@ -129,7 +129,9 @@ class ApplicationSecrets(Controller):
         self._supervisors, self._holding_roll = supervisors, holding_roll
         self._applications = sorted({module.application.name for module in config.modules if module.application})
         form = ListFormat(application_secrets.parse, application_secrets.render, application_secrets.merged)
-        self._list = MergedList(config.state_dir / FILE, _LIST, form, nodes, lambda _: self.wake())
+        self.on_change: Callable[[], None] = lambda: None
+        """Called after each change of the list."""
+        self._list = MergedList(config.state_dir / FILE, _LIST, form, nodes, lambda _: self._note_change())
         self._in_use_file = StateFile.of_type(SecretsInUse, config.run_dir / "secrets-in-use.json", SecretsInUse())
         self._in_use = self._in_use_file.read()
         self._writing = asyncio.Lock()
@@ -178,6 +180,30 @@ class ApplicationSecrets(Controller):
         return StepResult(findings, again_s=_BUSY_S * self._config.timing.slack if is_busy else COMPARE_S)
 
     # -- the list ---------------------------------------------------------------------------------------------------
+
+    @property
+    def has_asked(self) -> bool:
+        """Whether this node has asked the others for changes since it has started, or has lost its lease."""
+        return self._has_asked
+
+    def values(self, owner: str) -> dict[str, str] | None:
+        """Return the secrets of `owner` by name; None if this node lacks the list."""
+        return values_of(self._list.entries, owner) if self._list.is_stored else None
+
+    async def current_values(self, owner: str) -> dict[str, str]:
+        """Return the secrets of `owner` by name, after this node has caught up. Raises FarmError without the list."""
+        if not (self._has_asked and self._list.is_stored):
+            await self._catch_up()
+        self._require_list()
+        return values_of(self._list.entries, owner)
+
+    async def publish(self, owner: str, changes: Mapping[str, str | None]) -> None:
+        """Change secrets that farmd keeps for itself on all nodes. `owner` must be no application's name."""
+        await self._list.publish(changed_entries(self._list.entries, owner, changes, time.time_ns()))
+
+    def _note_change(self) -> None:
+        self.wake()
+        self.on_change()
 
     async def _catch_up(self) -> None:
         """Ask the nodes of the view for their lists, once this node is among them. Doubt keeps no client away."""
