@@ -112,6 +112,7 @@ CHANGES = {
     ),
     "notify-test": _at_once("POST /v1/stories/test", "debug notify"),
     "certificate": _at_once("POST /v1/certificate", "cluster certificate"),
+    "host-certificate": _at_once("POST /v1/host-certificates", "cluster certificate"),
     "set-user": _at_once("PUT /v1/users/{user}", "user add", "user password", "user role", "user token"),
     "remove-user": _at_once("DELETE /v1/users/{user}", "user remove"),
     "sync": _at_once("POST /v1/sync", "sync publish", "sync discard", "rollback"),

@@ -97,6 +97,12 @@ CASES = [
         {"chain": "new\n", "key": "new\n"},
         "certificate-invalid",
     ),
+    Case(
+        "host-certificate",
+        "cluster certificate --remove --host shop.example.com",
+        {"hosts": ["shop.example.com"], "remove": True},
+        "no-own-certificate",
+    ),
     Case("set-user", "user role robot control", {"user": "robot", "role": "control"}),
     Case("set-user", "user add new"),
     Case("set-user", f"user password {ADMIN}"),
@@ -144,7 +150,7 @@ CASES = [
     Case("install", "node install", ends="installed-from-package"),
     Case("uninstall", "node uninstall", ends="installed-from-package"),
     Case("open-firewall", "node firewall --open"),
-    Case("certbot", "cluster certbot -d www.example.com", ends="program-missing"),
+    Case("certbot", "cluster certbot -d www.example.com"),
     Case("take-over", "import take-over nothing", ends="import-missing"),
     Case("rehearse", "import rehearse nothing", ends="import-missing"),
 ]
