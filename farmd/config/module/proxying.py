@@ -75,9 +75,11 @@ def forwarded_headers(client: str, scheme: str) -> dict[str, str]:
     return {"X-Forwarded-For": client, "X-Real-IP": client, "X-Forwarded-Proto": scheme}
 
 
-def public_entry(proxy: ModuleConfig) -> PublicEntry:
-    """Return the scheme and port by which most visitors come to the module `proxy`: HTTPS, if there is any."""
+def public_entry(proxy: ModuleConfig, application: ModuleConfig) -> PublicEntry:
+    """Return the scheme and port by which most visitors come through `proxy` to `application`: HTTPS, if it has any."""
     ports = [rule.ports[0] for rule in proxy.rules]
+    if application.site and not application.site.https:
+        ports = [port for port in ports if port not in HTTPS_PORTS] or ports
     if secure_ports := [port for port in ports if port in HTTPS_PORTS]:
         return PublicEntry("https", min(secure_ports))
     if proxy.proxy and proxy.proxy.trusted_proxies:  # The CDN before it ends TLS.
@@ -205,7 +207,7 @@ def _behind_proxy(application: ModuleConfig, port: int, proxy: ModuleConfig) -> 
         is_in_front = check.endpoint() in fronts and check.certificate_s is None
         moved = _direct_check(check, port) if is_in_front else check
         asks_application = moved.endpoint() in own_endpoints and moved.target.startswith("http://")
-        checks.append(replace(moved, entry=public_entry(proxy)) if asks_application else moved)
+        checks.append(replace(moved, entry=public_entry(proxy, application)) if asks_application else moved)
     if all(check.endpoint()[1] != port for check in checks):
         checks.append(ModuleCheck(CheckKind.TCP, f"proxied-port-{port}", f"{THIS_NODE}:{port}"))
     ports = tuple(dict.fromkeys((*application.proxied_ports, port)))

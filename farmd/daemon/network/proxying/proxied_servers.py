@@ -94,11 +94,11 @@ class ProxiedServers(FormerProxiedServers):
         groups = {group.name: group.index for group in config.groups}
         schemes = {}
         # A web server that an application starts is its own, and farmd must not run its settings as root.
-        hand_written = [module for module in config.modules if not module.application]
+        hand_written = {module.name: module for module in config.modules if not module.application}
         for module in config.modules if config.me.role is Role.NODE and systemd.present() else ():
-            for upstream in upstreams(module, hand_written):
+            for upstream in upstreams(module, list(hand_written.values())):
                 port = str(upstream.port)
-                schemes[port] = public_entry(module).scheme
+                schemes[port] = public_entry(module, hand_written[upstream.module]).scheme
                 self._applications[port] = upstream.module
                 ports = {module.name: "", upstream.module: port}
                 self._held_groups |= {groups[name]: ports[name] for name in ports if name in groups}
