@@ -9,6 +9,7 @@ from farmd.config.edit import Append, edit
 from farmd.config.shared_paths import SharedPath
 
 WEB_ROOT = "/var/www"
+CERTBOT_PACKAGE = "certbot"
 CERTBOT_FOLDER = "/etc/letsencrypt"
 CERTBOT_CHALLENGES = "challenges"
 """The directory of the HTTP-01 tokens, below certbot's own."""
@@ -54,6 +55,7 @@ def certbot_module(timer: str, others: Sequence[SharedPath]) -> str:
     reload = " && ".join(dict.fromkeys(shared_path.reload for shared_path in others if shared_path.reload))
     shared = SharedPath(CERTBOT_FOLDER, validate=validate, reload=reload, auto=True, certbot=True)
     head = f'# certbot renews on one node at a time\nmode = "light"\nservices = ["{timer}"]\n'
+    head += f'packages = ["{CERTBOT_PACKAGE}"]\n'
     return with_shared(head, [shared])
 
 

@@ -32,8 +32,9 @@ from farmd.base.findings.catalogue.usage import AUTHENTICATOR_IS_LOCAL, CERTBOT_
 from farmd.base.net.codec import to_json
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.config.module.acme_accounts import LETS_ENCRYPT, find_accounts
-from farmd.config.module.sharing import CERTBOT_CHALLENGES, certbot_module
+from farmd.config.module.sharing import CERTBOT_CHALLENGES, CERTBOT_PACKAGE, certbot_module
 from farmd.control.operations.deploying.sync import sync
+from farmd.control.operations.packages import Lacking, install_packages, lacking_packages, package_risks, package_steps
 from farmd.control.operations.progress import is_restarting, retry, run, wait
 from farmd.interfaces.cli.consent import plan_text
 from farmd.interfaces.cli.output import print_note
@@ -54,10 +55,9 @@ _AGAIN_S = 1.0
 _LOCAL_AUTHENTICATORS = ("--webroot", "--standalone", "--nginx", "--apache")
 _TOKEN = re.compile(r"[A-Za-z0-9_-]+")
 _AGENT_S, _TOKEN_S = 60.0, 86400
-_TIMERS = ("snap.certbot.renew.timer", "certbot.timer", "certbot-renew.timer")
-"""certbot's systemd timers in the snap, Debian and the RHEL family. The snap comes first: a package that it replaced
-may leave a timer.
-"""
+_DEBIAN_TIMER, _RHEL_TIMER = "certbot.timer", "certbot-renew.timer"
+_TIMERS = ("snap.certbot.renew.timer", _DEBIAN_TIMER, _RHEL_TIMER)
+"""certbot's systemd timers. The snap's comes first: a package that it replaced may leave a timer."""
 _UNITS = ("/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system")
 
 
@@ -69,7 +69,7 @@ def certbot(
     ] = None,
     console: Annotated[bool, typer.Option("--console", help="The console shows this certificate, too")] = False,
     accept: LossOption = None,
-    yes: Annotated[bool, typer.Option("--yes", help="Add the module certbot without asking")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Install certbot, and add its module, without asking")] = False,
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Only show the plan. certbot's own --dry-run goes after --")
     ] = False,
@@ -77,9 +77,9 @@ def certbot(
 ) -> None:
     """Get a certificate with certbot, for all nodes.
 
-    The first time, this adds the module certbot: it shares /etc/letsencrypt, and runs certbot's timer on one node.
-    Each HTTP-01 token is on all nodes before it is validated, so the web server must serve /etc/letsencrypt/challenges
-    at /.well-known/acme-challenge. With a DNS plugin's options, no token is needed.
+    The first time, this installs certbot on all nodes, and adds the module certbot: it shares /etc/letsencrypt, and
+    runs certbot's timer on one node. Each HTTP-01 token is on all nodes before it is validated, so the web server must
+    serve /etc/letsencrypt/challenges at /.well-known/acme-challenge. With a DNS plugin's options, no token is needed.
 
     With --agree-tos -m MAIL and no name, this only makes the cluster's ACME account. farmd then gets the certificates
     for all host names of sites and applications by itself.
@@ -89,16 +89,19 @@ def certbot(
         return
     if local_authenticators := [word for word in arguments or () if word in _LOCAL_AUTHENTICATORS]:
         raise AUTHENTICATOR_IS_LOCAL.error(option=local_authenticators[0])
-    if shutil.which("certbot") is None:
-        raise CERTBOT_MISSING.error()
     arguments = arguments or []
     only_registers = "--agree-tos" in arguments and not any(map(_NAMES_DOMAINS.match, arguments))
     module = None if _certbot_directory(session) else _missing_module(is_for_proxy=only_registers)
-    plan = _plan(module, only_registers=only_registers)
+    # farmd's own orders run this command, too, and must not wait for consent because another node lacks certbot.
+    packages = [CERTBOT_PACKAGE] if module or not shutil.which("certbot") else []
+    plan = _plan(module, lacking_packages(session, packages), only_registers=only_registers)
     if dry_run:
         session.emit("ChangePlan", to_json(plan), plan_text(plan))
         return
     session.agree(lambda: plan)
+    session.follow(install_packages(session, packages))
+    if shutil.which("certbot") is None:
+        raise CERTBOT_MISSING.error()
     if module is not None:
         _add_module(session, module, yes=yes)
     if not session.follow(wait(lambda: _certbot_directory(session) is not None, _AGENT_S, what="the sync agent")):
@@ -180,14 +183,15 @@ class _CertbotModule(NamedTuple):
     text: str
 
 
-def _plan(module: _CertbotModule | None, *, only_registers: bool) -> ChangePlan:
+def _plan(module: _CertbotModule | None, lacking: Lacking, *, only_registers: bool) -> ChangePlan:
     thing = "an ACME account" if only_registers else "a certificate"
     steps = (PlanStep("certbot", f"certbot gets {thing}"), PlanStep("publish", "All nodes get certbot's files"))
+    installs, risks = tuple(package_steps(lacking)), tuple(package_risks(lacking))
     if module is None:
-        return ChangePlan(f"Get {thing} for all nodes", steps)
+        return ChangePlan(f"Get {thing} for all nodes", (*installs, *steps), risks)
     add = PlanStep("add-module", f"Add this module as {module.name}")
     shared = Risk("certbot-shared", "This node's files of certbot take the place of the other nodes' files")
-    return ChangePlan(f"Get {thing} for all nodes", (add, *steps), (shared,), module.text)
+    return ChangePlan(f"Get {thing} for all nodes", (*installs, add, *steps), (*risks, shared), module.text)
 
 
 def _missing_module(*, is_for_proxy: bool) -> _CertbotModule | None:
@@ -201,16 +205,22 @@ def _missing_module(*, is_for_proxy: bool) -> _CertbotModule | None:
     config = reader.load(DEFAULT_CONFIG)
     if any(shared_path.certbot for shared_path in config.shared):
         return None
-    installed = [name for name in _TIMERS for folder in _UNITS if Path(folder, name).exists()]
-    if not installed:
-        raise CERTBOT_TIMER_MISSING.error(timer=" or ".join(_TIMERS))
     taken = {module.name for module in config.modules}  # A module of the same name would be replaced.
     names = chain(["certbot"], (f"certbot{number}" for number in count(2)))
     name = next(candidate for candidate in names if candidate not in taken)
-    text = certbot_module(installed[0], config.shared)
+    text = certbot_module(_timer(), config.shared)
     if "reload_command" not in tables(text)["shared"][0] and not (config.proxied or is_for_proxy):
         print_note(f"farmctl: no shared path has a reload_command. Add one with `farmctl module edit {name}`")
     return _CertbotModule(name, text)
+
+
+def _timer() -> str:
+    """Return the timer of this node's certbot, or the one that its package will bring. Raises FarmError."""
+    if installed := [name for name in _TIMERS for folder in _UNITS if Path(folder, name).exists()]:
+        return installed[0]
+    if shutil.which("certbot"):
+        raise CERTBOT_TIMER_MISSING.error(timer=" or ".join(_TIMERS))
+    return _DEBIAN_TIMER if Path("/etc/debian_version").exists() else _RHEL_TIMER
 
 
 def _add_module(session: Session, module: _CertbotModule, *, yes: bool) -> None:

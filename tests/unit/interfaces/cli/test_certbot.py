@@ -15,6 +15,7 @@ from farmd.interfaces.cli.main import run
 def _not_shared_yet(monkeypatch):
     monkeypatch.setattr(certbot.shutil, "which", lambda program: f"/usr/bin/{program}")
     monkeypatch.setattr(certbot, "_certbot_directory", lambda session: None)
+    monkeypatch.setattr(certbot, "lacking_packages", lambda session, names: {"node1": [], "node2": names})
 
 
 def dry_run(capsys):
@@ -36,4 +37,18 @@ def test_a_users_own_module_of_that_name_is_not_replaced(tmp_path, monkeypatch, 
     config = Mock(shared=(), modules=[SimpleNamespace(name="certbot")])
     monkeypatch.setattr(certbot, "_UNITS", (tmp_path,))
     monkeypatch.setattr("farmd.config.farm.reader.load", lambda _: config)
-    assert dry_run(capsys)["steps"][0]["text"].endswith(" certbot2")
+    assert dry_run(capsys)["steps"][1]["text"].endswith(" certbot2")
+
+
+def test_the_plan_installs_certbot_where_it_lacks_and_the_module_keeps_it_there(tmp_path, monkeypatch, capsys) -> None:
+    monkeypatch.setattr(certbot.shutil, "which", lambda _: None)
+    monkeypatch.setattr(certbot, "_UNITS", (tmp_path,))
+    monkeypatch.setattr("farmd.config.farm.reader.load", lambda _: Mock(shared=(), modules=()))
+    plan = dry_run(capsys)
+    assert [(step["code"], step["node"]) for step in plan["steps"]][:2] == [("install", "node2"), ("add-module", "")]
+    assert 'packages = ["certbot"]' in plan["details"]
+
+
+def test_a_later_order_needs_no_consent_because_another_node_lacks_certbot(tmp_path, monkeypatch, capsys) -> None:
+    monkeypatch.setattr(certbot, "_certbot_directory", lambda session: tmp_path)
+    assert dry_run(capsys)["risks"] == []
