@@ -386,6 +386,16 @@ class Client:
         """Install the certificate that the console presents when a browser's URL has a host name."""
         return self._change("POST", "/v1/certificate", "Operation", {"chain": chain, "key": key})
 
+    def install_host_certificate(self, hosts: Sequence[str], chain: str, key: str = "") -> Answer[Operation]:
+        """Have the proxies of all nodes serve a certificate for `hosts`. `chain` may have the key. Both are in PEM."""
+        body = {"hosts": list(hosts), "chain": chain, "key": key}
+        return self._change("POST", "/v1/host-certificates", "Operation", body, extra_s=10)
+
+    def remove_host_certificate(self, hosts: Sequence[str]) -> Answer[Operation]:
+        """Take the certificates that `install_host_certificate` has given from `hosts`, on all nodes."""
+        body = {"hosts": list(hosts), "remove": True}
+        return self._change("POST", "/v1/host-certificates", "Operation", body, extra_s=10)
+
     def sync(self) -> Answer[SyncData]:
         """Return the state of this node's shared paths: their versions, and their unpublished changes."""
         return self._call("GET", "/v1/sync", "Sync")

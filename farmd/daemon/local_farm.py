@@ -43,6 +43,7 @@ from farmd.daemon.modules.gaps import ModuleGaps
 from farmd.daemon.modules.manager import ModuleManager
 from farmd.daemon.modules.preparing.applications import ApplicationUnits
 from farmd.daemon.modules.preparing.libvirt_guests import LibvirtGuests
+from farmd.daemon.modules.preparing.own_certificates import OwnCertificates
 from farmd.daemon.modules.preparing.packages import NodePackages
 from farmd.daemon.modules.preparing.secrets import ApplicationSecrets
 from farmd.daemon.modules.preparing.stacks import ComposeStacks
@@ -206,7 +207,8 @@ class LocalFarm:
                 )
             )
         supervisors, holder = self._modules.supervisors, rolling.holder if rolling else lambda: ""
-        daemon.add(ApplicationSecrets(config, engine, self._eligibility, nodes, supervisors, holder, emit))
+        daemon.add(secrets := ApplicationSecrets(config, engine, self._eligibility, nodes, supervisors, holder, emit))
+        daemon.add(OwnCertificates(config, secrets, self._eligibility, emit))
         daemon.add(ApplicationUnits(config, emit))
         daemon.add(tasks := NodeTasks(config.run_dir, daemon.launcher))
         daemon.add(packages := NodePackages(config, tasks, emit))

@@ -141,7 +141,7 @@ SUBJECTS = {
         "lab/api_pages metrics/promtool servers/bgp servers/caddy servers/fronted servers/major_upgrade "
         "servers/manual servers/ready_mirrors servers/sync servers/updates servers/wordpress servers/backups "
         "servers/total_loss servers/applications servers/upload_wordpress servers/containers servers/refusing "
-        "servers/proxy servers/host_names servers/patch"
+        "servers/proxy servers/host_names servers/own_certificates servers/patch"
     ),
     "examples": ("metrics/* servers/ansible servers/manual servers/monitoring servers/safekit servers/wordpress"),
     # No long test reads these.

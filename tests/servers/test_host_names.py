@@ -206,7 +206,7 @@ def test_an_nginx_module_comes_fails_and_goes_beside_the_site(lab):
         type_in(lab, "node1", "farmctl module add nginx --port 8080 --affinity client-ip-port")
         taken = f"farmctl module add proxy --to nginx:8080 --host {SHOP} --yes"
         assert f"have the host name {SHOP}" in lab.server("node1").run(taken.split(), timeout=120).stderr
-        type_in(lab, "node1", recipe(GUIDE, "--host"))
+        type_in(lab, "node1", recipe(GUIDE, "--host blog"))
         wait_page(lab, f"https://{BLOG}/", 200, "blog")
         wait_page(lab, f"http://{BLOG}/", 301)
 

@@ -10,7 +10,7 @@ import tempfile
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from farmd.base import programs
@@ -21,7 +21,14 @@ from farmd.config.module.sharing import CERTBOT_CHALLENGES, CERTBOT_FOLDER
 from farmd.config.module.values import CertificateSource
 from farmd.host import systemd
 from farmd.modules.proxy import template
-from farmd.modules.proxy.certificates import ProxyCertificate, covered_hosts, read_certificate, served_certificates
+from farmd.modules.proxy.certificates import (
+    ProxyCertificate,
+    covered_hosts,
+    read_certificate,
+    served_certificates,
+    with_name_filters,
+)
+from farmd.modules.proxy.own_certificates import read_own_certificates
 from farmd.modules.proxy.template import (
     BLOCKED,
     CERTIFICATE_LIST,
@@ -56,6 +63,8 @@ class ProxyFiles:
     """The answers to certbot's open challenges, by token."""
     secure_hosts: frozenset[str] = frozenset()
     """The sites' host names that are redirected to HTTPS."""
+    name_filters: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    """By the name of a certificate in `links`, the host names for which it is served, unless those are all it has."""
 
     @property
     def maps(self) -> dict[str, Mapping[str, str]]:
@@ -69,12 +78,15 @@ def certbot_certificates() -> list[Path]:
 
 
 def find_certificates(site: ProxySite) -> list[ProxyCertificate]:
-    """Return the certificates that the module names, or else all of certbot. None are needed without HTTPS.
+    """Return the module's certificates, and then those that were given to host names. None are needed without HTTPS."""
+    return _module_certificates(site) + read_own_certificates(site.own_certificates) if site.has_tls else []
+
+
+def _module_certificates(site: ProxySite) -> list[ProxyCertificate]:
+    """Return the certificates that the module names, or else all of certbot.
 
     The named ones are followed by those of certbot that have a site's host name which they lack.
     """
-    if not site.has_tls:
-        return []
     named = [read_certificate(source) for source in site.settings.certificates]
     lacking = site.hosts.keys() - covered_hosts(site.hosts, named)
     if named and not lacking:
@@ -96,13 +108,16 @@ def find(site: ProxySite, certificates: Sequence[ProxyCertificate] | None = None
     if certificates is None:
         certificates = find_certificates(site)
     links = {}
+    name_filters = {}
     digest = hashlib.sha256(settings or settings_digest(site))
-    for number, certificate in enumerate(served_certificates(certificates, time.time())):
+    for number, (certificate, filters) in enumerate(with_name_filters(served_certificates(certificates, time.time()))):
         links[f"certificate{number}.pem"] = certificate.chain
         if certificate.key:
             links[f"certificate{number}.pem.key"] = certificate.key
-        digest.update(certificate.digest)
-    return ProxyFiles(links, digest.hexdigest()[:16], dict(_challenges()), covered_hosts(site.hosts, certificates))
+        name_filters[f"certificate{number}.pem"] = filters
+        digest.update(certificate.digest + " ".join(filters).encode())
+    secure_hosts = covered_hosts(site.hosts.keys() - site.plain_hosts, certificates)
+    return ProxyFiles(links, digest.hexdigest()[:16], dict(_challenges()), secure_hosts, name_filters)
 
 
 def _challenges() -> Iterator[tuple[str, str]]:
@@ -167,7 +182,8 @@ def _write_all(folder: Path, site: ProxySite, files: ProxyFiles, routings: Routi
     for name, target in files.links.items():
         new.symlink_to(target)
         new.replace(folder / name)
-    _replace(folder / CERTIFICATE_LIST, "".join(f"{name}\n" for name in files.links if name.endswith(".pem")))
+    entries = [" ".join([name, *files.name_filters.get(name, ())]) for name in files.links if name.endswith(".pem")]
+    _replace(folder / CERTIFICATE_LIST, "".join(f"{entry}\n" for entry in entries))
     _replace(folder / HOSTS, _map_text(site.hosts))
     _replace(folder / NO_RETRY_LIST, "".join(f"{prefix}\n" for prefix in site.settings.no_retry))
     for link in folder.glob("certificate*"):

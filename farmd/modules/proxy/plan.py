@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from ipaddress import ip_address
 from pathlib import Path
 
@@ -31,9 +31,11 @@ from farmd.model.measured.traffic import WITH_SESSIONS
 from farmd.model.module_options import ReadyOptions
 from farmd.model.network.rules import Address, Affinity, Protocol
 from farmd.modules.proxy import files, static
+from farmd.modules.proxy.certificates import is_among
+from farmd.modules.proxy.own_certificates import own_hosts
 from farmd.modules.proxy.routing import route
 from farmd.modules.proxy.stock_nginx import NGINX_UNIT, is_stock_nginx
-from farmd.modules.proxy.template import ProxyBackends, ProxySite
+from farmd.modules.proxy.template import ProxyBackends, ProxySite, own_certificates_folder, plain_hosts
 
 TEMPLATE = PROXY_MODULE
 _SITES_NOTE = (
@@ -48,7 +50,9 @@ def plan(wanted: ReadyOptions, config: FarmConfig, failing: Collection[str] = ()
     `failing` are the modules that do not serve on this node now. Their ports may be closed for a restart.
     """
     if not (wanted.to or wanted.hosts) and any(module.site for module in config.modules):
-        return PlanData(text=proxy_module_text(wanted.vip, wanted.ports or WEB_PORTS), notes=[_SITES_NOTE])
+        hosts = [host for module in config.modules if module.site for host in module.site.hosts]
+        notes = [_SITES_NOTE] if hosts_for_certbot(config, hosts) else []
+        return PlanData(text=proxy_module_text(wanted.vip, wanted.ports or WEB_PORTS), notes=notes)
     target = re.fullmatch(r"([\w-]+):([1-9][0-9]{0,4})", wanted.to, re.ASCII)
     if target is None:
         raise PROXY_TARGET_INVALID.error(module=TEMPLATE, to=wanted.to and repr(wanted.to[:60]))
@@ -58,7 +62,8 @@ def plan(wanted: ReadyOptions, config: FarmConfig, failing: Collection[str] = ()
     if is_silent and application not in failing:
         raise PROXY_TARGET_SILENT.error(port=port, address=config.me.addresses[0], me=config.me.name)
     certificates = [folder.name for folder in files.certbot_certificates()]
-    ports = wanted.ports or (WEB_PORTS if certificates or wanted.hosts else WEB_PORTS[:1])
+    has_certificate = certificates or own_hosts(own_certificates_folder(config))
+    ports = wanted.ports or (WEB_PORTS if has_certificate or wanted.hosts else WEB_PORTS[:1])
     numbers = [int(text.partition("/")[0]) for text in ports]
     notes = [
         f"the proxies send requests to port {port} of the nodes in plain HTTP, so that hop is not encrypted. "
@@ -71,12 +76,18 @@ def plan(wanted: ReadyOptions, config: FarmConfig, failing: Collection[str] = ()
             "right. The application must listen there on all addresses"
         )
     if wanted.hosts:
-        notes.append(_SITES_NOTE)
+        notes += [_SITES_NOTE] if hosts_for_certbot(config, wanted.hosts) else []
     elif not set(numbers).intersection(HTTPS_PORTS):
         notes.append("for HTTPS, run `farmctl cluster certbot -d NAME`, and then this command again")
     elif certificates:
         notes.append(f"HTTPS uses certbot's certificates for {some_of(certificates)}, and loads renewed ones by itself")
     return PlanData(text=proxy_module_text(wanted.vip, ports, "" if wanted.hosts else wanted.to), notes=notes)
+
+
+def hosts_for_certbot(config: FarmConfig, hosts: Iterable[str]) -> list[str]:
+    """Return those of `hosts` that are meant for HTTPS, and were given no certificate, not even an expired one."""
+    plain, own = plain_hosts(config), own_hosts(own_certificates_folder(config))
+    return [host for host in hosts if host not in plain and not is_among(host, own)]
 
 
 def _affinity_note(config: FarmConfig, application: str) -> str:

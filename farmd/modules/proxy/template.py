@@ -18,6 +18,7 @@ from farmd.config.module.proxying import ALIVE_PATH, Upstream, upstreams
 from farmd.config.module.values import ModuleConfig, ProxySettings
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.network.rules import Address, Affinity
+from farmd.modules.apps.layout import secrets_file
 from farmd.modules.proxy.redirects import redirect_rules
 from farmd.modules.proxy.routing import DRAWS, ProxyRouting
 
@@ -215,6 +216,10 @@ class ProxySite:
     addresses: Mapping[NodeId, Address]
     folder: Path
     upstreams: Sequence[Upstream]
+    own_certificates: Path
+    """The folder of the certificates that were given to host names."""
+    plain_hosts: frozenset[str]
+    """The host names of the sites that are meant to be plain HTTP."""
 
     @classmethod
     def of(cls, config: FarmConfig, module: ModuleConfig) -> ProxySite:
@@ -223,7 +228,9 @@ class ProxySite:
         binds = sorted({(config.local_address_for(str(rule.vip)), rule.ports[0]) for rule in module.rules})
         addresses = {node.id: node.addresses[0] for node in config.nodes}
         folder = config.run_dir / "proxy" / module.name
-        return cls(module.name, module.proxy, binds, config.me.id, addresses, folder, upstreams(module, config.modules))
+        behind = upstreams(module, config.modules)
+        own, plain = own_certificates_folder(config), plain_hosts(config)
+        return cls(module.name, module.proxy, binds, config.me.id, addresses, folder, behind, own, plain)
 
     @property
     def has_tls(self) -> bool:
@@ -244,6 +251,17 @@ class ProxySite:
 
 Routings = Mapping[str, ProxyRouting]
 """By the backend of an application's requests, where they go. An application that is missing gets none."""
+
+
+def own_certificates_folder(config: FarmConfig) -> Path:
+    """Return the folder of the certificates that were given to host names. A removed node empties it."""
+    return secrets_file("", config.state_dir).parent
+
+
+def plain_hosts(config: FarmConfig) -> frozenset[str]:
+    """Return the host names of the sites with `https = false`."""
+    sites = [module.site for module in config.modules if module.site]
+    return frozenset(host for site in sites if not site.https for host in site.hosts)
 
 
 def keeps_addresses(upstream: Upstream) -> bool:
@@ -286,7 +304,8 @@ def render(site: ProxySite, routings: Routings, digest: str, *, has_certificates
         frontend_lines = frontend_lines.replace(REDIRECT_ALL, f"{REDIRECT_ALL} || {{ var(txn.farmd_site) -m found }}")
     backends = [_backend_sections(site, upstream, routings) for upstream in site.upstreams]
     default = next((ProxyBackends.of(upstream).requests for upstream in site.upstreams if upstream.is_default), "")
-    set_cookie = _SET_COOKIE.format(name=settings.cookie, secure="; Secure" * site.has_tls) if settings.cookie else ""
+    is_secure = site.has_tls and not site.plain_hosts  # No browser returns a secure cookie in plain HTTP.
+    set_cookie = _SET_COOKIE.format(name=settings.cookie, secure="; Secure" * is_secure) if settings.cookie else ""
     has_uploads = any(upstream.has_uploads for upstream in site.upstreams)
     return _TEXT.format(
         module=site.module,

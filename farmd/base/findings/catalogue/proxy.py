@@ -87,8 +87,10 @@ SITE_WITHOUT_PROXY = warning(
 ACME_ACCOUNT_MISSING = warning(
     "acme-account-missing",
     "farmd cannot get certificates for {hosts}, because the cluster has no account at a certificate authority",
-    "Install certbot on every node, and run once: `farmctl cluster certbot --agree-tos -m YOUR-MAIL-ADDRESS`",
+    "Run once: `farmctl cluster certbot --agree-tos -m YOUR-MAIL-ADDRESS`. Or give your own with `farmctl cluster "
+    "certificate CHAIN.pem KEY.pem --host NAME`. A site that is meant to be plain HTTP says `https = false`",
     runbook="proxy",
+    after_s=10.0,  # A node that has just joined may not have the names' own certificates yet.
     varying=("hosts",),
 )
 HOST_CERTIFICATE_REFUSED = warning(

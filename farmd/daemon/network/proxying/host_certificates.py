@@ -30,6 +30,7 @@ from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.host import command, systemd
 from farmd.modules.proxy.certificate_orders import CertificateOrder, HostOrders, OrderFailure, next_order, read_failure
 from farmd.modules.proxy.certificates import covered_hosts, read_certificate
+from farmd.modules.proxy.plan import hosts_for_certbot
 
 _UNIT = "farm-certificate"
 _ORDER_S = 3600
@@ -67,9 +68,10 @@ class HostCertificates(Controller):
         """Order the next certificate that is lacking and due, and report the names that have got none."""
         if not any(module.site for module in self._config.modules):
             return StepResult(again_s=UNTIL_WOKEN)
-        # An address ends in a digit, and no authority gives it a certificate this way.
         lacking = self._proxies.hosts_without_certificate()
-        modules = {host: module for host, module in lacking.items() if not host.rpartition(".")[2].isdigit()}
+        wanted = await asyncio.to_thread(hosts_for_certbot, self._config, lacking) if lacking else []
+        # An address ends in a digit, and no authority gives it a certificate this way.
+        modules = {host: lacking[host] for host in wanted if not host.rpartition(".")[2].isdigit()}
         if not modules:
             self._findings = []
             return StepResult()

@@ -16,6 +16,8 @@ from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import patch
 
+from cryptography import x509
+
 from farmd.base.net import tls
 from farmd.config.module.proxy_keys import with_inherited_keys
 from farmd.config.module.proxying import behind_proxies
@@ -124,6 +126,19 @@ class Reply:
     @property
     def node(self):
         return self.headers.get("node")
+
+
+async def served(name="example.com"):
+    _, writer = await asyncio.open_connection(VIP, TLS_PORT, ssl=tls.unchecked(), server_hostname=name)
+    with closing(writer):
+        der = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
+        return x509.load_der_x509_certificate(der).serial_number
+
+
+async def wait_served(serial, name="example.com"):
+    async with asyncio.timeout(60):
+        while await served(name) != serial:  # noqa: ASYNC110
+            await asyncio.sleep(0.1)
 
 
 def _table(weights):

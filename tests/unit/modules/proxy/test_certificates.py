@@ -7,34 +7,18 @@ import subprocess
 import sys
 import tempfile
 import time
-from contextlib import closing
 
 import pytest
-from cryptography import x509
 
-from farmd.base.net import tls
 from farmd.config.module.values import CertificateSource
 from farmd.host.cgroups import ControlGroup
 from farmd.modules.proxy import files
 from farmd.modules.proxy.certificates import expiry_findings, read_certificate
 from tests.unit.modules.proxy.certbots import issue as issue
-from tests.unit.modules.proxy.rig import PORT, TLS_PORT, VIP, proxy_rig
+from tests.unit.modules.proxy.rig import PORT, TLS_PORT, VIP, proxy_rig, served, wait_served
 from tests.unit.waiting import until
 
 BOTH_PORTS = (PORT, TLS_PORT)
-
-
-async def served(name="example.com"):
-    _, writer = await asyncio.open_connection(VIP, TLS_PORT, ssl=tls.unchecked(), server_hostname=name)
-    with closing(writer):
-        der = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
-        return x509.load_der_x509_certificate(der).serial_number
-
-
-async def wait_served(serial):
-    async with asyncio.timeout(60):
-        while await served() != serial:  # noqa: ASYNC110
-            await asyncio.sleep(0.1)
 
 
 async def test_a_valid_certificate_is_served_before_one_that_haproxy_would_prefer(issue):
