@@ -11,6 +11,7 @@ import pytest
 from farmd.base.findings.catalogue.own_certificates import OWN_CERTIFICATE_EXPIRES
 from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
+from farmd.model.cluster.nodes import Power
 from tests.servers.applications import sh
 from tests.servers.bytecode import install_on_all
 from tests.servers.documents import recipe
@@ -40,7 +41,7 @@ systemctl daemon-reload
 """
 _CERTBOT_INTO_REPOSITORY = """
 mkdir -p /srv/repository/tree/DEBIAN; cd /srv/repository
-dpkg -L certbot | tar -c --no-recursion --ignore-failed-read -T - | tar -xC tree
+for file in $(dpkg -L certbot); do [ ! -f $file ] || cp -P --parents $file tree; done
 dpkg -s certbot | sed '/^Status:/d; /^Conffiles:/,/^Description:/{/^Description:/!d}' >tree/DEBIAN/control
 cp /var/lib/dpkg/info/certbot.postinst tree/DEBIAN/postinst
 dpkg-deb --build tree certbot.deb
@@ -81,14 +82,14 @@ def get(lab, url):
     return int(status), text.strip()
 
 
-def wait_shown(lab, nodes, words):
-    """Wait until the proxy of each of `nodes` shows a certificate whose serial number or issuer has `words`."""
+def shown(lab, node):
+    """Return the serial number and the issuer of the shop's certificate in the proxy of `node`."""
     show = f"openssl s_client -connect {VIP}:443 -servername {SHOP} </dev/null | openssl x509 -noout -serial -issuer"
+    return lab.server(node).run(["sh", "-c", show]).stdout
 
-    def is_shown():
-        return all(words in lab.server(node).run(["sh", "-c", show]).stdout for node in nodes)
 
-    Farm(lab).wait(f"{nodes} show {words}", is_shown, seconds=120)
+def wait_shown(lab, nodes, words):
+    Farm(lab).wait(f"{nodes} show {words}", lambda: all(words in shown(lab, node) for node in nodes), seconds=120)
 
 
 def problems(lab, nodes):
@@ -131,7 +132,7 @@ def test_a_renewed_one_fails_no_request_reaches_a_node_that_joins_and_leaves_its
         wait_shown(lab, NODES[:2], f"{RENEWED.serial:X}")
         join(lab, "node3")
         Farm(lab).wait("node3 serves", lambda: Farm(lab).has_full_share("node3", "proxy"), seconds=180)
-        wait_shown(lab, NODES, f"{RENEWED.serial:X}")
+        assert f"{RENEWED.serial:X}" in shown(lab, "node3")
     assert "certbot" not in json.dumps(problems(lab, NODES))
     for node in NODES:
         for bought, expected in ((FIRST, set()), (RENEWED, {"600:root"})):
@@ -162,3 +163,12 @@ def test_one_command_installs_certbot_and_the_name_goes_back_to_it(lab):
     with no_request_fails(lab):
         give(lab, "node3", RENEWED)
         wait_shown(lab, NODES, f"{RENEWED.serial:X}")
+
+
+def test_a_node_that_was_away_has_the_new_certificate_when_it_serves_again(lab):
+    lab.power("node3", Power.CUT)
+    give(lab, "node1", FIRST)
+    wait_shown(lab, NODES[:2], f"{FIRST.serial:X}")
+    lab.power("node3", Power.ON)
+    Farm(lab).wait("node3 serves", lambda: Farm(lab).has_full_share("node3", "proxy"), seconds=180)
+    assert f"{FIRST.serial:X}" in shown(lab, "node3")
