@@ -130,6 +130,7 @@ def test_a_renewed_one_fails_no_request_reaches_a_node_that_joins_and_leaves_its
     with no_request_fails(lab):
         give(lab, "node1", RENEWED)
         wait_shown(lab, NODES[:2], f"{RENEWED.serial:X}")
+    with no_request_fails(lab):
         join(lab, "node3")
         Farm(lab).wait("node3 serves", lambda: Farm(lab).has_full_share("node3", "proxy"), seconds=180)
         assert f"{RENEWED.serial:X}" in shown(lab, "node3")

@@ -73,5 +73,5 @@ OWN_CERTIFICATES_NOT_WRITTEN = SECRETS_NOT_WRITTEN.variant(
     text="{node} cannot write the certificates of host names: {cause}"
 )
 OWN_CERTIFICATES_LOADING = SECRETS_OUTDATED.variant(
-    text="the proxy of {node} loads certificates that this node has missed", remedy="Wait some seconds"
+    text="the proxy of {node} waits for the certificates that this node may have missed", remedy="Wait some seconds"
 )

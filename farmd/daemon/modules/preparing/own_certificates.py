@@ -71,6 +71,7 @@ class OwnCertificates(Controller):
         is_node = config.me.role is Role.NODE
         self._groups = [group.index for group in config.groups if is_node and group.name in self._secure_proxies]
         self._may_have_missed = True
+        self._has_new_engine = False
         self._loaded_s = -inf
         secrets.on_change = self.wake
         for group in self._groups:
@@ -78,8 +79,11 @@ class OwnCertificates(Controller):
         self._report_condition()
 
     def on_event(self, kind: str, data: Mapping[str, Any]) -> None:
-        """Note that a node without a lease may miss a certificate."""
+        """Note that a node without a lease may miss a certificate, and keep clients from one that joins or boots."""
         self._may_have_missed |= kind == EventType.LEASE_LOST
+        if kind == EventType.ENGINE_STARTED and self._may_have_missed:
+            self._has_new_engine = True  # It takes every group for healthy, so an unknown condition would not hold it.
+            self._report_condition()
         super().on_event(kind, data)
 
     async def step(self) -> StepResult:
@@ -96,7 +100,7 @@ class OwnCertificates(Controller):
             except OSError as error:
                 findings.append(catalogue.OWN_CERTIFICATES_NOT_WRITTEN(node=self._config.me.name, cause=reason(error)))
         if has_asked and self._secrets.has_asked:
-            self._may_have_missed = False
+            self._may_have_missed = self._has_new_engine = False
         elif self._groups:
             self._secrets.wake()  # Without applications it is in no hurry to ask.
         if not self._report_condition():
@@ -106,7 +110,7 @@ class OwnCertificates(Controller):
     def _report_condition(self) -> bool:
         """Tell `Eligibility` whether the proxies have all certificates. Return False while one waits for that."""
         condition = MET
-        if time.monotonic() < self._loaded_s:
+        if self._has_new_engine or time.monotonic() < self._loaded_s:
             condition = unmet(catalogue.OWN_CERTIFICATES_LOADING(node=self._config.me.name), is_planned=True)
         elif self._may_have_missed:
             condition = unknown("farmd has not asked the other nodes for the certificates yet")

@@ -128,3 +128,12 @@ async def test_a_node_that_was_away_gets_no_clients_until_its_proxy_has_had_time
     later_s = own_certificates.time.monotonic() + own_certificates._LOADING_S
     monkeypatch.setattr(own_certificates, "time", SimpleNamespace(monotonic=lambda: later_s))
     assert (len(await away.pems()), away.condition) == (2, "met")
+
+
+async def test_a_node_that_joins_or_boots_gets_no_clients_before_it_has_asked(nodes):
+    assert nodes[2].condition == "unknown"  # A restart of farmd alone moves no client.
+    nodes[2].certificates.on_event(EventType.ENGINE_STARTED, {})
+    assert nodes[2].condition == "unmet"
+    await pems_of(nodes)
+    nodes[2].certificates.on_event(EventType.ENGINE_STARTED, {})
+    assert nodes[2].condition == "met"
