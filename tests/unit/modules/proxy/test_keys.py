@@ -46,7 +46,8 @@ DECISIONS = {
         "ocf: agent name parameters secret_files start_timeout stop_timeout monitor_timeout interval action fall",
         "shared: path exclude validate_command reload_command auto keep certbot",
         "allow_from",  # It concerns the ports of the module that has it.
-        "disposable replicated",
+        "disposable replicated packages",
+        "database: product module names extensions",
         "application: name",
         "compose: project engine services private_ports files env_files profiles",
         "release: path user prepare_command migrate_command timeout",
@@ -54,7 +55,7 @@ DECISIONS = {
     Effect.BY_WEIGHT: ("weights when_all_fail slow_start", "check: sets_weight"),
     Effect.BY_PROXY: (
         "access_log",  # The proxy sees the status of each request itself.
-        "site: hosts port static static_port",
+        "site: hosts port static static_port https",
         "uploads",
         "rule: port protocol affinity vip",
         "check: tcp http host status speaks certificate",
