@@ -8,6 +8,15 @@ from enum import StrEnum
 from urllib.parse import urlsplit
 
 LOGIN_PREFIX = "FARMD_LOGIN_"
+SERVERS_OWN_DATABASES = (
+    "postgres",
+    "template0",
+    "template1",
+    "mysql",
+    "sys",
+    "information_schema",
+    "performance_schema",
+)
 
 
 class Product(StrEnum):

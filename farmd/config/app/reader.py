@@ -17,7 +17,7 @@ from farmd.base.errors import ConfigError
 from farmd.config.app.values import APP_FILE, DATABASE_PLACES, AppConfig, Timer, Worker
 from farmd.config.positions import EntryPart, ValidationError
 from farmd.config.toml_text import config_error, read_text
-from farmd.model.databases import Database, Product
+from farmd.model.databases import SERVERS_OWN_DATABASES, Database, Product
 
 if TYPE_CHECKING:
     from farmd.config.app.schema import AppFile, DatabasesTable, WorkerTable
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
 _HUEY = re.compile(r"\b(huey_consumer|run_huey)\b")
 """Huey's consumer finishes its job at SIGINT, and drops it at SIGTERM."""
 _KEYS_WITHOUT_EFFECT = {"mariadb": ("extensions",), "redis": ("extensions", "more", "adopt", "module")}
-_SERVERS_OWN = ("postgres", "template0", "template1", "mysql", "sys", "information_schema", "performance_schema")
 
 
 def load_app(folder: Path) -> AppConfig:
@@ -121,7 +120,7 @@ def _database_errors(file: AppFile) -> Iterator[ValidationError]:
         for key in table.model_fields_set.intersection(_KEYS_WITHOUT_EFFECT.get(product, ())):
             cause = f'{Product(product).brand} has no "{key}"'
             yield ValidationError(("databases", product, key), cause, "Remove it.", EntryPart.KEY)
-        if product != Product.REDIS and (name := table.adopt or file.name) in _SERVERS_OWN:
+        if product != Product.REDIS and (name := table.adopt or file.name) in SERVERS_OWN_DATABASES:
             place = ("databases", product, "adopt") if table.adopt else ("name",)
             yield ValidationError(place, f"the database {name} belongs to the server", "Choose another name.")
         for i, name in enumerate(table.more):

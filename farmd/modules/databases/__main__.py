@@ -29,7 +29,7 @@ def carry_out(job: DatabaseJob) -> Mapping[str, Any] | None:
     server: SqlServer = PostgreSql(job) if job.database.product is Product.POSTGRESQL else MariaDb(job)
     match job.action:
         case DatabaseAction.BEGIN:
-            server.start()
+            return {"options": server.start()}
         case DatabaseAction.CHECK:
             server.check()
         case DatabaseAction.PROVIDE:

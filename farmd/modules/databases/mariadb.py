@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from farmd.base import programs
 from farmd.base.findings.catalogue.provisions import DATABASE_USER_TAKEN
-from farmd.model.databases import incoming_name
+from farmd.model.databases import SERVERS_OWN_DATABASES, incoming_name
 from farmd.modules.databases.sql_server import SqlServer
 
 _ASK_S = 600.0
@@ -31,9 +31,13 @@ done
 class MariaDb(SqlServer):
     """Asks as root, whom the server knows by its socket or by root's own option file."""
 
-    def start(self) -> None:
-        """Start the unit that the package brings."""
+    def start(self) -> list[str]:
+        """Start the unit that the package brings.
+
+        While DNS is down, each connection would wait for its client's name. Only a server in use may need that name.
+        """
         self._output_of(programs.run(["systemctl", "start", "mariadb" if shutil.which("mariadbd") else "mysql"]))
+        return [] if set(self._ask("SHOW DATABASES")).difference(SERVERS_OWN_DATABASES) else ["--skip-name-resolve"]
 
     def check(self) -> None:
         """Refuse foreign databases and users. farmd knows its own by their grants."""

@@ -33,9 +33,10 @@ trap '"$1/pg_ctl" -D "$2" -m immediate stop >/dev/null' EXIT
 class PostgreSql(SqlServer):
     """Asks by psql, as the user postgres."""
 
-    def start(self) -> None:
+    def start(self) -> list[str]:
         """Start the instances that the package has made."""
         self._output_of(programs.run(["systemctl", "start", "postgresql"]))
+        return []
 
     def check(self) -> None:
         """Refuse foreign databases and roles, an owner with rights beyond its databases, and unknown extensions."""

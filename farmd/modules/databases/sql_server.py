@@ -22,8 +22,8 @@ class SqlServer(ABC):
         self._users = users_of(job.application)
 
     @abstractmethod
-    def start(self) -> None:
-        """Start the server as its package has set it up."""
+    def start(self) -> list[str]:
+        """Start the server as its package has set it up, and return the options that its module should add."""
 
     @abstractmethod
     def check(self) -> None:

@@ -171,9 +171,13 @@ def make_server(
         )
         text = _with_differing_ids(cluster, text, "redis", (new.primary, new.standby))
     else:
-        yield from run_job(cluster, new.primary, job, f"start {product.brand}")
+        options = (yield from run_job(cluster, new.primary, job, f"start {product.brand}"))["options"]
         plan = primary.plan_module(product, ReadyOptions(vip, other=new.standby)).data
         text, loses = plan["text"], plan.get("loses", "")
+        for unit, settings in module_values(text).get("settings", {}).items() if options else ():
+            text = edit(
+                text, Set(("settings", unit, "Environment"), inline(" ".join([settings["Environment"], *options])))
+            )
     require_consent(ChangePlan(f"Make the mirror {new.module}", (), tuple(set_aside(new.standby, loses))), consent)
     text = edit(text, Set(("packages",), [product.server_package]))
     yield from change_modules(cluster, {new.module: text}, data_of=new.module, data_on=new.primary)
