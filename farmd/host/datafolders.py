@@ -15,6 +15,7 @@
     python -m farmd.host.datafolders owners USER,.. PATH... the users and groups that own them, with their numbers
     python -m farmd.host.datafolders inside USER,.. PATH... the same, and the system's accounts that own a subfolder
     python -m farmd.host.datafolders give IDS PATH...     gives all in them its owner's number on this server
+    python -m farmd.host.datafolders assign USER PATH...  gives all in them to that user
 
 It prints one answer as JSON and ends, so farmd runs it like any tool (`farmd.host.command`); `farmd.base.net.rpc` is
 for processes that stay.
@@ -41,7 +42,7 @@ from farmd.base.files import btrfs
 from farmd.base.files.handles import scoped
 from farmd.base.files.links import may_lead, open_folder, read_link, real_path
 from farmd.base.files.mount_table import MountTable
-from farmd.base.files.owners import give_to_local_owners, owners_of
+from farmd.base.files.owners import give_all_to, give_to_local_owners, owners_of
 from farmd.base.files.parents import describe_parents, make_parents
 from farmd.base.files.walk import names_below
 from farmd.base.findings.catalogue.system import FOLDERS_NOT_EXAMINED
@@ -210,6 +211,13 @@ def give(ids: str, folders: Sequence[str]) -> None:
             give_to_local_owners(top, *json.loads(ids))
 
 
+def assign(user: str, *folders: str) -> None:
+    """Give all files in `folders` to `user`. Raises OSError."""
+    for folder in folders:
+        with scoped(open_folder(real_path(Path(folder)))) as top:
+            give_all_to(top, user)
+
+
 def _links(folder: str) -> Iterator[str]:
     with may_be_gone():
         for entry in list(os.scandir(folder)):
@@ -271,6 +279,7 @@ def main() -> None:
     verbs["owners"] = lambda arguments: owners_of(arguments[1:], arguments[0].split(","))
     verbs["inside"] = lambda arguments: owners_of(arguments[1:], arguments[0].split(","), inside=True)
     verbs["give"] = lambda arguments: give(arguments[0], arguments[1:])
+    verbs["assign"] = lambda arguments: assign(*arguments)
     verbs["holds"] = lambda arguments: holds(arguments[0], int(arguments[1]))
     try:
         answer = find(int(words[0]), words[1:]) if verb == "find" else verbs[verb](words)

@@ -3,11 +3,14 @@
 
 from __future__ import annotations
 
+import errno
 import grp
 import os
 import pwd
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+
+from farmd.base.files.handles import scoped
 
 IdsByName = Mapping[str, Sequence[int]]
 """For each user, or each group: the numbers that it has on a module's servers."""
@@ -62,18 +65,46 @@ def give_to_local_owners(top: int, user_ids: IdsByName, group_ids: IdsByName) ->
     change_owners(top, to_local(user_ids, user_id), to_local(group_ids, group_id))
 
 
+def give_all_to(top: int, user: str) -> None:
+    """Give the open folder `top` and all below it to `user`, unless that has `top` and the entries right in it.
+
+    No link is followed. The work may be interrupted, and repeated on a server where `user` has another number: `top` is
+    root's meanwhile. Raises OSError.
+    """
+    try:
+        account = pwd.getpwnam(user)
+    except KeyError:
+        raise OSError(errno.ENOENT, "there is no such user", user) from None
+    ids = (account.pw_uid, account.pw_gid)
+
+    def is_given(name: str, folder: int) -> bool:
+        with suppress(FileNotFoundError):
+            file_stat = os.stat(name, dir_fd=folder, follow_symlinks=False)
+            return (file_stat.st_uid, file_stat.st_gid) == ids
+        return True
+
+    with scoped(os.open(".", os.O_RDONLY | os.O_DIRECTORY, dir_fd=top)) as readable:
+        if all(is_given(name, top) for name in (".", *os.listdir(readable))):
+            return
+    os.chown(".", 0, account.pw_gid, dir_fd=top)
+    for _, folders, files, fd in os.fwalk(".", onerror=_raise_unless_gone, dir_fd=top):
+        for name in (name for name in (*folders, *files) if not is_given(name, fd)):
+            with suppress(FileNotFoundError):
+                os.chown(name, *ids, dir_fd=fd, follow_symlinks=False)
+    os.chown(".", *ids, dir_fd=top)
+
+
+def _raise_unless_gone(error: OSError) -> None:
+    if not isinstance(error, FileNotFoundError):
+        raise error
+
+
 def change_owners(top: int, users: Mapping[int, int], groups: Mapping[int, int]) -> None:
     """Replace the uids in `users` and the gids in `groups`, in the open folder `top` and all below it.
 
     Both map an old id to a new one. No link is followed. Raises OSError.
     """
-
-    def fail(error: OSError) -> None:
-        """Raise an error of the walk, unless a file has merely vanished."""
-        if not isinstance(error, FileNotFoundError):
-            raise error
-
-    for _, folders, files, fd in os.fwalk(".", onerror=fail, dir_fd=top) if users or groups else ():
+    for _, folders, files, fd in os.fwalk(".", onerror=_raise_unless_gone, dir_fd=top) if users or groups else ():
         for name in (".", *folders, *files):  # A link to a folder is among `folders`.
             with suppress(FileNotFoundError):
                 file_stat = os.stat(name, dir_fd=fd, follow_symlinks=False)

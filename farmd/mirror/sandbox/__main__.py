@@ -24,7 +24,7 @@ from farmd.base import libc
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.handles import scoped
 from farmd.base.files.links import open_folder
-from farmd.base.files.owners import give_to_local_owners
+from farmd.base.files.owners import give_all_to, give_to_local_owners
 from farmd.base.findings.catalogue.agent import SANDBOX_FAILED
 from farmd.base.findings.catalogue.trials import QUERY_IMPOSSIBLE, SANDBOX_OUT_OF_MEMORY, SANDBOX_OUT_OF_ROOM
 from farmd.base.net.codec import from_json, to_json
@@ -101,6 +101,8 @@ def _enter_sandbox(job: SandboxJob) -> list[Path]:
     for path in job.clones:
         with scoped(open_folder(Path(path))) as top:
             give_to_local_owners(top, job.request.user_ids, job.request.group_ids)
+            if job.application and job.application.owner:
+                give_all_to(top, job.application.owner)
     for capability in _DROPPED_CAPABILITIES.values():
         libc.call("prctl", _PR_CAPBSET_DROP, capability, 0, 0, 0)
     if texts:

@@ -47,6 +47,8 @@ class SandboxApplication:
     """What the application has at a real start, but not in the sandbox."""
     is_self_contained: bool = False
     """It is known to start without a network."""
+    owner: str = ""
+    """The user who gets all files in the clones; "" if they keep their owners."""
 
 
 @dataclass(frozen=True, slots=True)

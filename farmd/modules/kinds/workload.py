@@ -44,6 +44,8 @@ class Workload:
     """What the names of its processes leave out in the log."""
     more_units: Sequence[str] = ()
     """Patterns of the units whose log is the module's, beside its services and timers."""
+    data_owner = ""
+    """The user who owns all files in its mirror, whatever number that has on the other node."""
     bridge_prefix = ""
     """How the names of the interfaces begin behind which it runs."""
 

@@ -36,7 +36,7 @@ class Placement:
 
     @property
     def is_sole_owner(self) -> bool:
-        """Whether this node has a lease, and is the only owner of a single-instance module."""
+        """Whether this node has a lease, and is the only owner of a module that runs on one node."""
         return False
 
     @property

@@ -283,6 +283,11 @@ class PrimaryStandby(Controller, Placement):
         return self._seen.replica.role is ReplicaRole.PRIMARY
 
     @property
+    def is_sole_owner(self) -> bool:
+        """Whether this node has a lease, and is the primary."""
+        return self.is_primary and self._seen.in_view
+
+    @property
     def is_for_peer(self) -> bool:
         """Whether this node must leave the module to its silent peer. See `TakeoverMachine.is_for_peer`."""
         return self._machine.is_for_peer(self._seen)
@@ -325,9 +330,11 @@ class PrimaryStandby(Controller, Placement):
         Raises FarmError, which fails the start.
         """
         pair = self._supervisor.config.pair
-        if pair is not None and (pair.user_ids or pair.group_ids):
+        owner = self._supervisor.workload.data_owner
+        if pair is not None and (owner or pair.user_ids or pair.group_ids):
             mirrored = (await asyncio.to_thread(load, self._mirrors.folder(self._mirror.name))).paths
-            await datafolders.ask("give", json.dumps([pair.user_ids, pair.group_ids]), *map(str, mirrored))
+            words = ("assign", owner) if owner else ("give", json.dumps([pair.user_ids, pair.group_ids]))
+            await datafolders.ask(*words, *map(str, mirrored))
         await self.clients.before_start()
 
     async def run(self) -> None:

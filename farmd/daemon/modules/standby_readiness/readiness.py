@@ -57,6 +57,7 @@ from farmd.host import datafolders, systemd, writes
 from farmd.host.net import listeners
 from farmd.model.answers import ProblemData
 from farmd.model.cluster.unavailability import Unavailability
+from farmd.modules.kinds.choosing import workload_of
 from farmd.modules.machine import ModuleState
 from farmd.modules.outside import EmitWithCause
 from farmd.modules.takeover.pair import ReplicaRole
@@ -350,6 +351,8 @@ class PairReadiness(Controller):
                 return STANDBY_PORT_TAKEN(port=f"{rule.ports.start}/{rule.protocol}")
         if not (replicas := (await self._mirrors.status(self._config.name)).get("copies")):
             raise MIRROR_DOES_NOT_ANSWER.error(module=self._config.name)
+        if workload_of(self._config).data_owner:  # Each start gives the files to that user.
+            return None
         replica = next(iter(replicas.values()))
         result = await systemd.run_unconfined(["stat", "--format=%u", replica], "farmd reads the owner of a replica")
         owner = int(result.output.strip() or 0)

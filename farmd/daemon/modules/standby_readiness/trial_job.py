@@ -11,6 +11,7 @@ from farmd.base.findings.catalogue.trials import NO_STANDBY_TEST, NO_STANDBY_TES
 from farmd.base.phrases import listed
 from farmd.config import libvirt_guests, stacks
 from farmd.config.farm.values import THIS_NODE
+from farmd.config.module.proxying import STATIC_UNIT_PREFIX
 from farmd.config.module.values import CheckKind, CheckPhase, ModuleAction
 from farmd.host import command, systemd
 from farmd.mirror.connection.agent_calls import TrialRequest
@@ -72,6 +73,7 @@ async def _application(supervisor: ModuleSupervisor, reached: Callable[[str], st
     about = {"module": config.name, "script": config.scripts / WHOLE_SCRIPT}
     # The scripts of a SafeKit package start its units.
     names = config.services or [unit for unit in config.units if catalogue.is_database(unit)]
+    names = [unit for unit in names if not unit.startswith(STATIC_UNIT_PREFIX)]  # Only a start writes its settings.
     if not names or not systemd.present():
         raise NO_STANDBY_TEST.error(**about)
     services = [await _properties(unit) for unit in names]
@@ -102,6 +104,7 @@ async def _application(supervisor: ModuleSupervisor, reached: Callable[[str], st
         reached=hosts,
         doubt=f"a drill runs without {listed(sorted(set(absent)))}" if absent else "",
         is_self_contained=all(map(catalogue.is_database, names)),
+        owner=supervisor.workload.data_owner,
     )
 
 
