@@ -53,6 +53,8 @@ class SharedPath:
     """The application from a `farm-app.toml`, or the stack, whose releases it holds. Only deployments fill it."""
     engine: str = ""
     """Of a stack: the container engine that keeps the images of those releases."""
+    has_data: bool = False
+    """Its application runs on a mirror. All nodes have the release even so: any of them can deploy, or be a spare."""
 
     @property
     def is_backed_up(self) -> bool:

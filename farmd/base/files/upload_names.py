@@ -37,7 +37,7 @@ _MOST_LEVELS = 100
 """For each directory, Syncthing looks at all above it. A thousand levels keep a peer busy for over a minute."""
 
 _DATABASE_FILES = ("PG_VERSION", "ibdata1", "aria_log_control", "WiredTiger.wt", "dump.rdb", "appendonly.aof")
-_SQLITE_SUFFIXES = (".db", ".db3", ".sqlite", ".sqlite3")
+SQLITE_SUFFIXES = (".db", ".db3", ".sqlite", ".sqlite3")
 _SQLITE_HEADER = b"SQLite format 3\0"
 _DEEPEST = 2
 _MOST_ENTRIES = 20_000
@@ -104,7 +104,7 @@ def find_database(folder: Path) -> str:
 
 
 def _is_sqlite(entry: os.DirEntry[str]) -> bool:
-    is_named_so = entry.name.endswith(_SQLITE_SUFFIXES)
+    is_named_so = entry.name.endswith(SQLITE_SUFFIXES)
     return is_named_so and entry.is_file(follow_symlinks=False) and is_database(Path(entry.path))
 
 

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from farmd.base.errors import ConfigError
 from farmd.config.app.values import APP_FILE, DATABASE_PLACES, AppConfig, Timer, Worker
 from farmd.config.positions import EntryPart, ValidationError
+from farmd.config.shared_paths import overlap
 from farmd.config.toml_text import config_error, read_text
 from farmd.model.databases import SERVERS_OWN_DATABASES, Database, Product
 
@@ -57,7 +58,9 @@ def parse_app(text: str, path: Path = Path(APP_FILE)) -> AppConfig:
         prepare=file.prepare,
         migrate=file.migrate,
         static={f"{prefix.rstrip('/')}/": folder for prefix, folder in file.static.items()},
-        uploads=tuple(dict.fromkeys(file.uploads)),
+        uploads=() if file.data else tuple(dict.fromkeys(file.uploads)),
+        data=file.data,
+        mirrored=tuple(dict.fromkeys((file.data, *file.uploads))) if file.data else (),
         disposable=tuple(dict.fromkeys(file.disposable)),
         environment=dict(file.environment),
         workers=tuple(_build_worker(name, table) for name, table in file.worker.items()),
@@ -106,11 +109,19 @@ def _key_errors(file: AppFile) -> Iterator[ValidationError]:
     for i, name in enumerate(file.uploads):
         if name == APP_FILE or any(name.startswith(f"{other}/") for other in file.uploads):
             yield ValidationError(("uploads", i), f'"{name}" is no folder of its own', "Remove it.")
+        elif file.data and name != file.data and overlap(Path(name), Path(file.data)):
+            yield ValidationError(("uploads", i), f'"{name}" overlaps "data"', 'Name only the outer one, in "data".')
+    for prefix, folder in file.static.items() if file.data else ():
+        if Path(file.data).is_relative_to(folder):
+            step = "Serve only a folder that holds no database."
+            yield ValidationError(("static", prefix), f'everybody could download "{file.data}"', step)
     for i, name in enumerate(file.disposable):
         if name == APP_FILE:
             yield ValidationError(("disposable", i), f'"{name}" is no folder', "Remove it.")
         elif any(Path(name).is_relative_to(folder) for folder in file.uploads):
             yield ValidationError(("disposable", i), f'"{name}" is among the uploads', "Remove it from one of the two.")
+        elif file.data and Path(name).is_relative_to(file.data):
+            yield ValidationError(("disposable", i), f'"{name}" is among the data', "Remove it here.")
 
 
 def _database_errors(file: AppFile) -> Iterator[ValidationError]:

@@ -11,6 +11,7 @@ from farmd.config.app.value_types import (
     AppCommand,
     AppName,
     ByProduct,
+    DataPlace,
     DisposableFolder,
     HealthPage,
     ReleaseFolder,
@@ -36,7 +37,7 @@ MAX_ENTRIES = 16
 
 
 class WebTable(Table):
-    """`[web]`: the process that answers requests. It runs on all nodes."""
+    """`[web]`: the process that answers requests. It runs on all nodes, or with `data` on one."""
 
     command: AppCommand
     """Serves plain HTTP at `0.0.0.0:$PORT`, and stays in the foreground."""
@@ -121,6 +122,10 @@ class AppFile(Table):
     uploads: Annotated[list[ReleaseFolder], Field(max_length=MAX_ENTRIES)] = Field(default=[])
     """Folders of the application that [every node writes](../how-to/uploads.md), such as `["media"]`. No deployment
     touches them, and one stays until `farmctl module edit` removes it."""
+    data: DataPlace = ""
+    """The folder with its [SQLite databases and other data](../how-to/application.md#sqlite-and-other-files), such as
+    `"storage"`, or one such file, as `"db.sqlite3"`. The application then runs on one node at a time, with this and its
+    `uploads` on a mirror. It cannot be changed later."""
     disposable: Annotated[list[DisposableFolder], Field(max_length=MAX_ENTRIES)] = Field(default=[])
     """Folders whose files may be lost, such as `["var/cache", "~/.config"]`. Each node has its own. The processes
     [write only](../how-to/application.md#where-it-may-write) there, to `uploads`, and to the usual caches and logs."""

@@ -13,7 +13,7 @@ from typing import Annotated
 from pydantic import BeforeValidator, PlainValidator
 
 from farmd.base.phrases import suggestion
-from farmd.config.app.values import HOME
+from farmd.config.app.values import APP_FILE, HOME
 from farmd.config.farm.schema import quoted, refuse, shown, trimmed
 from farmd.model.databases import Product
 
@@ -58,6 +58,16 @@ def _parse_static_folder(value: object) -> str:
             return str(folder)
     hint = 'Write one such as "staticfiles". The top folder would publish the source code.'
     raise refuse(f"is {shown(value)}, not a folder inside the application", hint, trimmed(value))
+
+
+def _parse_data_place(value: object) -> str:
+    """Return the folder or file `value` as a normal path below the release, or raise a validation error."""
+    if isinstance(value, str) and re.fullmatch(r"[\w.@+-][\w.@+/-]{0,200}", value, re.ASCII):
+        place = PurePosixPath(value)
+        if place.parts and ".." not in place.parts and place.parts[0] != APP_FILE:
+            return str(place)
+    hint = 'Write one such as "storage" or "db.sqlite3". Name further folders in "uploads".'
+    raise refuse(f"is {shown(value)}, not a folder or a database inside the application", hint, trimmed(value))
 
 
 def _parse_disposable_folder(value: object) -> str:
@@ -116,6 +126,7 @@ AppName = Annotated[str, PlainValidator(_validate_app_name)]
 HealthPage = Annotated[str, PlainValidator(_validate_page)]
 AppCommand = Annotated[str, PlainValidator(_parse_command)]
 ReleaseFolder = Annotated[str, PlainValidator(_parse_static_folder)]
+DataPlace = Annotated[str, PlainValidator(_parse_data_place)]
 DisposableFolder = Annotated[str, PlainValidator(_parse_disposable_folder)]
 Variable = Annotated[str, PlainValidator(_parse_variable)]
 Schedule = Annotated[str, PlainValidator(_validate_schedule)]

@@ -28,6 +28,11 @@ def release_folder(name: str) -> Path:
     return APPS_FOLDER / name / "release"
 
 
+def data_folder(name: str) -> Path:
+    """Return the mirrored folder of the application `name`, if that has `data`."""
+    return APPS_FOLDER / name / "data"
+
+
 def own_packages(static: Collection[str], uploads: Collection[str], databases: Iterable[Database]) -> list[str]:
     """Return the packages that farmd itself needs to run an application with these keys."""
     clients = [database.product.client_package for database in databases]
@@ -92,7 +97,11 @@ class AppConfig:
     static: Mapping[str, str] = field(default_factory=dict)
     """By the beginning of a URL path, which ends in a slash, a folder relative to the release."""
     uploads: tuple[str, ...] = ()
-    """The upload folders, relative to the release."""
+    """The upload folders, relative to the release. An application with `data` has none: see `mirrored`."""
+    data: str = ""
+    """The folder or SQLite file, relative to the release, because of which it runs on one node at a time."""
+    mirrored: tuple[str, ...] = ()
+    """What the release has links to the mirror for: `data`, and then the file's `uploads`."""
     disposable: tuple[str, ...] = ()
     """The further folders that the processes may write, relative to the release or to `HOME`."""
     environment: Mapping[str, str] = field(default_factory=dict)

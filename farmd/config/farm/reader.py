@@ -115,9 +115,8 @@ def _with_shared(config: FarmConfig, shared: list[SharedPath], text: str) -> Far
         others = [*taken, *((folder / shared_path.path, "which is shared already") for shared_path in shared)]
         if errors := list(shared_errors(module.shared, None, others)):
             raise ConfigError(tuple(Problem(str(module.file), 0, 0, error.cause, error.next_step) for error in errors))
-        shared += [
-            replace(shared_path, nodes=module.pair.nodes if module.pair else ()) for shared_path in module.shared
-        ]
+        nodes = module.pair.nodes if module.pair else ()
+        shared += [replace(shared_path, nodes=() if shared_path.has_data else nodes) for shared_path in module.shared]
     uploads = _upload_folders(config, taken, [folder / shared_path.path for shared_path in shared])
     shared = [sparing_uploads(shared_path, uploads) for shared_path in shared]
     paths = tuple(sorted(shared_path.path for shared_path in shared))

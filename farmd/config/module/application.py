@@ -14,9 +14,10 @@ def with_application(module: ModuleConfig) -> ModuleConfig:
     """Return `module` with the checks of its application, and its releases' path marked; unchanged without any."""
     if module.application is None:
         return module
-    name = module.application.name
+    name, has_data = module.application.name, bool(module.application.data)
     shared = [
-        replace(path, application=name) if path.path == str(release_folder(name)) else path for path in module.shared
+        replace(path, application=name, has_data=has_data) if path.path == str(release_folder(name)) else path
+        for path in module.shared
     ]
     return replace(module, shared=tuple(shared), checks=(*_implied_checks(module), *module.checks))
 

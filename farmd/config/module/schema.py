@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 from pydantic import Field, PlainValidator, create_model
 
-from farmd.config.app.value_types import AppName, Schedule
+from farmd.config.app.value_types import AppName, DataPlace, Schedule
 from farmd.config.farm.schema import (
     FilePath,
     LimitsTable,
@@ -409,6 +409,8 @@ class ApplicationTable(Table):
 
     name: AppName
     """The application. Each node keeps a user, a folder and units for it."""
+    data: DataPlace = ""
+    """Mode `mirror`: the `data` of its `farm-app.toml`. A release with another one is refused."""
 
     def value(self) -> ApplicationMark:
         """Return the table as a frozen value."""
@@ -613,9 +615,9 @@ class ModuleFile(Table):
     libvirt: Annotated[LibvirtTable | None, Key(modes=_MIRROR)] = None
     """Mode `mirror`: the module runs a [virtual machine](../how-to/virtual-machine.md), whose files are in the first of
     `directories`. That implies its unit and two checks."""
-    site: Annotated[SiteTable | None, Key(modes=_FARM)] = None
-    """Mode `farm`: the proxy sends the module the requests for its [host names](../how-to/proxy.md#several-sites). The
-    module needs no VIP and no rule."""
+    site: SiteTable | None = None
+    """Mode `farm`, or an application: the proxy sends the module the requests for its [host
+    names](../how-to/proxy.md#several-sites). The module needs no VIP and no rule."""
     backup: Annotated[BackupTable | None, Key(modes=_MIRROR)] = None
     """Mode `mirror`: the standby [backs up](../how-to/backup-restore.md#the-data) a clone of its replica."""
     vip: Annotated[list[ModuleVipTable], Field(max_length=MAX_VIPS)] = Field(default=[])
@@ -627,10 +629,8 @@ class ModuleFile(Table):
     already."""
     hook: Annotated[list[HookTable], Field(max_length=1000), Key("hooks", modes=_LIGHT)] = Field(default=[])
     """Mode `light`: command lines that run on a node when the module changes its state there."""
-    timer: Annotated[list[ModuleTimerTable], Field(max_length=MAX_SERVICES), Key("timers", modes=_LIGHT)] = Field(
-        default=[]
-    )
-    """Mode `light`: jobs that the module's owner runs on a schedule."""
+    timer: Annotated[list[ModuleTimerTable], Field(max_length=MAX_SERVICES), Key("timers")] = Field(default=[])
+    """Mode `light`, or an application on a mirror: jobs that the module's owner runs on a schedule."""
     route: Annotated[list[RouteTable], Field(max_length=MAX_ROUTES), Key(modes=_LIGHT)] = Field(default=[])
     """Mode `light`: routes that farmd keeps on the owner, and removes when the module leaves."""
     routing_rule: Annotated[list[RoutingRuleTable], Field(max_length=MAX_ROUTES), Key(modes=_LIGHT)] = Field(default=[])

@@ -6,7 +6,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from farmd.config.app.values import release_folder
+from farmd.config.app.values import data_folder, release_folder
 from farmd.config.farm.schema import Table, normal_path
 from farmd.config.keys import declared_keys
 from farmd.config.mirror import exclusions
@@ -65,6 +65,7 @@ def validation_errors(file: ModuleFile) -> Iterator[ValidationError]:
     yield from _proxy_errors(file)
     yield from _site_errors(file)
     yield from _application_errors(file)
+    yield from _application_mirror_errors(file)
     if file.compose and (file.application or file.proxy):
         yield ValidationError(("compose",), "a stack is neither an application nor a proxy", "Make two modules.")
     if file.libvirt and (file.compose or file.vip):
@@ -195,6 +196,20 @@ def _application_errors(file: ModuleFile) -> Iterator[ValidationError]:
                 if normal_path(table.model_dump()["path"]) == folder:
                     cause = f'an application has no "{key}"'
                     yield ValidationError((table_name, i, key), cause, "Write its commands into farm-app.toml.")
+
+
+def _application_mirror_errors(file: ModuleFile) -> Iterator[ValidationError]:
+    """Yield the errors in the keys of other modes that only an application with `data` may have in mode `mirror`."""
+    application, is_mirror = file.application, file.mode is ModuleMode.MIRROR
+    if application and (application.data or is_mirror):
+        folder = str(data_folder(application.name))
+        if not (application.data and is_mirror and file.directories[:1] == [folder]):
+            cause = f'an application has all or none of "data", mode "mirror" and the directory {folder}'
+            yield ValidationError(("application",), cause, 'Put them back. "data" in farm-app.toml decides on them.')
+        return
+    for name, is_set, mode in (("site", file.site, ModuleMode.FARM), ("timer", file.timer, ModuleMode.LIGHT)):
+        if is_set and file.mode is not mode:
+            yield ValidationError((name,), f'"{name}" means nothing in mode "{file.mode}"', _STEP_BY_MODE[mode])
 
 
 def _agent_errors(file: ModuleFile) -> Iterator[ValidationError]:

@@ -383,6 +383,8 @@ class ApplicationMark:
     """`[application]`: farmd has made the module from the `farm-app.toml` of the application `name`."""
 
     name: str
+    data: str = ""
+    """That file's `data`."""
 
 
 @dataclass(frozen=True, slots=True)

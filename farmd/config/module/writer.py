@@ -82,7 +82,8 @@ def render_module(module: ModuleConfig) -> str:
         usual_port = site.port + 1 if site.static else 0
         lines += _table_lines("[site]", written_keys(SiteTable, site, static_port=usual_port))
     if module.application:
-        lines += _table_lines("[application]", {"name": module.application.name})
+        data = {"data": module.application.data} if module.application.data else {}
+        lines += _table_lines("[application]", {"name": module.application.name}, data)
     for database in module.databases:
         lines += _table_lines("[[database]]", written_keys(DatabaseTable, database))
     if module.compose:

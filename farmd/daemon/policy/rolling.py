@@ -11,6 +11,7 @@ from farmd.daemon.policy.snapshot import Snapshot
 from farmd.model.cluster.nodes import NodeId
 from farmd.model.cluster.unavailability import Unavailability
 from farmd.model.rolling import RollGroup
+from farmd.modules.apps import layout
 
 
 def on_all_nodes(config: FarmConfig) -> set[str]:
@@ -31,7 +32,8 @@ def concerned(config: FarmConfig, module: str, path: str) -> set[str]:
     }
     owners |= {other.name for other in config.modules if other.application and other.application.name in owners}
     shared = {config.groups[group].name for group in shared_groups(config)}
-    if path and not (owners & shared or stacks.stack_at(path)):  # Any of them may serve these files.
+    if path and not (owners & shared or stacks.stack_at(path) or layout.application_at(path)):
+        # Any of them may serve these files.
         return owners | (on_all_nodes(config) - {module.name for module in config.modules if module.proxy})
     return owners | {
         dependent.name

@@ -24,7 +24,7 @@ from farmd.base.findings.catalogue.sync import (
 from farmd.config.shared_paths import overlap
 from farmd.files.shared_paths import trees
 from farmd.files.shared_paths.agent_calls import SyncRequest
-from farmd.files.shared_paths.applications.application_data import app_of, app_text, with_confined_mark
+from farmd.files.shared_paths.applications.application_data import app_of, app_text, with_confined_mark, without_data
 from farmd.files.shared_paths.applications.stack_images import stack_text
 from farmd.files.shared_paths.changes import Changes, readable
 from farmd.files.shared_paths.coordinator import LOCK_S, CommitCoordinator, NodeStep
@@ -130,7 +130,7 @@ class ReleaseJob:
 
             def read(files: TreeRecorder) -> Manifest:
                 release = files.release(base, self._site, owner, left_out)
-                return with_confined_mark(release, base) if tree.has_app_file else release
+                return with_confined_mark(without_data(release), base) if tree.has_app_file else release
 
             manifest = self._all.transaction.record(tree, source, read)
             changes = manifest.changes_since(base)

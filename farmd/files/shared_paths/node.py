@@ -47,7 +47,7 @@ from farmd.files.shared_paths.version_store.store import PathStore, VersionLedge
 from farmd.files.shared_paths.versions import NO_VERSION, PeerVersions
 from farmd.model.rolling import CheckOutcome
 from farmd.model.sync import ReleaseData, SharedPathData, UnprotectedData
-from farmd.modules.apps.places import example_folder
+from farmd.modules.apps.places import example_data, example_folder
 
 _SHOWN = 20
 _RECENT_COPIES = 4
@@ -369,7 +369,7 @@ class SyncNode:
     def refuse_databases(self, tree: SharedTree, names: Sequence[str]) -> None:
         """Raise Refused if there are `names` of database files of the application of `tree`."""
         if names:
-            values = {"names": names, "path": tree.live.place.parent}
+            values = {"names": names, "path": tree.live.place.parent, "data": example_data(names)}
             raise DATABASE_FILE.error(application=tree.config.application, me=self.me, **values)
 
     def _has_crashed(self, tree: SharedTree) -> bool:

@@ -21,6 +21,7 @@ from farmd.config.app.reader import parse_app, read_app_text
 from farmd.config.app.values import APP_FILE
 from farmd.config.upload_folders import application_uploads
 from farmd.control.operations import follower
+from farmd.control.operations.apps.data import data_left_out_text
 from farmd.control.operations.apps.deploy import AppOrder
 from farmd.control.operations.apps.plan import plan_release, show_plan
 from farmd.control.operations.apps.provisions import AppNeeds, plan_provisions
@@ -35,6 +36,8 @@ from farmd.interfaces.cli.remote_deploy import deploy_remotely
 from farmd.interfaces.cli.session import Session
 from farmd.model.plans import ChangePlan
 from farmd.model.rolling import APP_CHECK_S, ReleaseOrder
+from farmd.modules.apps.places import with_journals
+from farmd.modules.apps.review import brought_data
 from farmd.modules.apps.translation import module_values
 
 _KIND = "application"
@@ -57,7 +60,12 @@ def deploy_application(
         path = Path(APP_FILE) if release.is_unpacked else folder / APP_FILE
         app = parse_app(text, path)
         if not release.is_unpacked:
-            copied = copy_release(folder, is_built_on_nodes=bool(app.prepare), uploads=app.uploads)
+            data = brought_data(app, folder)
+            if data and (remote or app.name in session.client().configuration().data["modules"]):
+                print_note(data_left_out_text(data))
+                data = []
+            unsent = (*app.uploads, *with_journals(app.mirrored))
+            copied = copy_release(folder, is_built_on_nodes=bool(app.prepare), uploads=unsent, data=data)
             cleanup.callback(archive.remove_unpacked, str(copied.folder))
             if copied.left_out:
                 print_note(left_out_text(copied.left_out, is_whole=session.is_dry_run))
@@ -66,12 +74,12 @@ def deploy_application(
         if remote is not None:
             session.follow(deploy_remotely(remote, app.name, release))
             return
-        order = AppOrder(app.name, release, vip, needs=AppNeeds.of(app))
+        order = AppOrder(app.name, release, vip, needs=AppNeeds.of(app, release.source))
         if session.is_dry_run:
             show_release_plans(session, _review(session, order, text, path))
         before = session.client().configuration().data["modules"]
-        if app.databases:
-            for new in plan_provisions(session, app.name, order.needs).mirrors.values():
+        if app.databases or app.data:
+            for new in plan_provisions(session, app.name, order.needs).new_mirrors:
                 offer_for_mirror(session, [new.primary, new.standby], new.mirror_port, yes=yes)
         cleanup.pop_all()  # The deployment may outlast farmctl, and removes the files itself.
     try:
@@ -97,7 +105,7 @@ def _offer_ports(session: Session, before: Mapping[str, str], *, yes: bool) -> N
 def _review(session: Session, order: AppOrder, text: str, path: Path) -> Steps[list[ChangePlan]]:
     """Yield what `order` would change, whose `farm-app.toml` at `path` has `text`, and return its plan."""
     provisions = plan_provisions(session, order.name, order.needs)
-    plan = plan_release(session, text, path, order.vip, provisions.databases)
+    plan = plan_release(session, text, path, order.vip, provisions.databases, provisions.pair)
     yield from show_plan(session, plan, order.release.source, lacks_packages=any(provisions.lacking.values()))
     return [follower.plan(session, _KIND, order)]
 

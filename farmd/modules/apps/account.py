@@ -13,6 +13,7 @@ import pwd
 import shutil
 import sys
 from contextlib import suppress
+from pathlib import Path
 
 from farmd.base import programs
 from farmd.base.clock import utc_text
@@ -51,13 +52,20 @@ def remove_account(name: str) -> None:
     If they hold any file, they move to `layout.REMOVED`: the application, or a person before it, may have written it.
     Only root can enter there: the next user may get the same number.
     """
+    if os.path.ismount(layout.data_folder(name)):
+        raise OSError(errno.EBUSY, "its mirror has not ended yet")
     shutil.rmtree(layout.health_file(name).parent, ignore_errors=True)
     if any(files for _, _, files in os.walk(layout.top_folder(name))):
-        layout.REMOVED.mkdir(0o700, exist_ok=True)
-        layout.top_folder(name).rename(layout.REMOVED / f"{name}-{utc_text().replace(':', '')}")
+        set_aside(layout.top_folder(name), name)
     elif layout.top_folder(name).exists():
         shutil.rmtree(layout.top_folder(name))
     _run("userdel", layout.user(name))  # Last: by the user farmd knows that something is left.
+
+
+def set_aside(folder: Path, name: str) -> Path:
+    """Move a `folder` of the application `name` to `layout.REMOVED`, and return its new path."""
+    layout.REMOVED.mkdir(0o700, exist_ok=True)
+    return folder.rename(layout.REMOVED / f"{name}-{utc_text().replace(':', '')}")
 
 
 def is_user_taken(name: str) -> bool:

@@ -20,7 +20,8 @@ def confine(app: AppConfig, release: Path) -> None:
     """Take from this process the right to write into the folder `release` and the home, except where `app` may."""
     release = release.resolve()
     uploads = [release.with_name("uploads")] if app.uploads else []
-    restrict_writes([*_all_but(release.parent), *uploads, *_disposable_paths(app, release)])
+    data = [release.with_name("data")] if app.data else []
+    restrict_writes([*_all_but(release.parent), *uploads, *data, *_disposable_paths(app, release)])
 
 
 def _disposable_paths(app: AppConfig, release: Path) -> Iterator[Path]:

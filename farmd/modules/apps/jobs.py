@@ -17,15 +17,21 @@ from farmd.modules.apps import layout
 
 
 def jobs_module_text(app: AppConfig) -> str:
-    """Return the module.toml of the jobs module of `app`; "" if `app` needs none."""
+    """Return the module.toml of the jobs module of `app`; "" if `app` needs none, as with `data`."""
     workers = [worker for worker in app.workers if worker.instances is Instances.ONE]
-    if not workers and not app.timers:
+    if app.data or not (workers or app.timers):
         return ""
     units = [layout.unit(app.name, worker.process) for worker in workers]
     lines = ['mode = "light"', f"services = {inline(units)}", "", "[application]", f"name = {inline(app.name)}"]
     for unit, worker in zip(units, workers, strict=True):
         lines += ["", f"[settings.{key_text(unit)}]"]
         lines += [f"{name} = {inline(value)}" for name, value in worker_settings(worker).items()]
+    return "\n".join([*lines, *timer_lines(app), ""])
+
+
+def timer_lines(app: AppConfig) -> list[str]:
+    """Return the `[[timer]]` tables of `app`."""
+    lines = []
     for timer in app.timers:
         keys = {
             "name": timer.name,
@@ -34,7 +40,7 @@ def jobs_module_text(app: AppConfig) -> str:
             "timeout": duration_text(timer.timeout_s),
         }
         lines += ["", "[[timer]]", *(f"{name} = {inline(value)}" for name, value in keys.items())]
-    return "\n".join([*lines, ""])
+    return lines
 
 
 def worker_settings(worker: Worker) -> dict[str, str]:

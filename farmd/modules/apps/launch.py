@@ -25,6 +25,7 @@ from farmd.config.upload_folders import application_uploads
 from farmd.model.databases import LOGIN_PREFIX, Login
 from farmd.modules.apps import layout
 from farmd.modules.apps.confinement import confine
+from farmd.modules.apps.data_links import link_data
 from farmd.modules.apps.database_variables import client_command, database_variables
 from farmd.modules.apps.places import CONFINED_MARK
 from farmd.modules.apps.upload_links import link_uploads, unlink_uploads
@@ -102,6 +103,8 @@ def main(words: Sequence[str]) -> str | None:
         app = load_app(Path())
         for folder in app.uploads:
             link_uploads(Path(folder), application_uploads(name) / folder)
+        if app.data:
+            link_data(app.mirrored, Path(), layout.data_folder(name))
         if process == WEB:
             write_health_file(app, layout.health_file(name))
         argv = arguments[1:] if process == "run" else argv_of(app, process)

@@ -5,6 +5,7 @@
 /srv/farm/NAME/release/   the shared path, and what `prepare` builds
 /srv/farm/NAME/home/      `$HOME`, which stays on its node
 /srv/farm/NAME/uploads/   the upload folders, to which the release has links
+/srv/farm/NAME/data/      with `data`, in their place: the mirror, to which the release has links
 /srv/farm/NAME/strays.json   root's record of the files that the application has written on this node only
 """
 
@@ -14,6 +15,7 @@ from pathlib import Path
 
 from farmd.base.places import DEFAULT_STATE_DIR
 from farmd.config.app.values import APPS_FOLDER, release_folder
+from farmd.config.app.values import data_folder as data_folder
 from farmd.config.module.values import INNER_PORTS
 
 ROOT = APPS_FOLDER

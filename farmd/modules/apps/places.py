@@ -6,9 +6,10 @@ A *place* is a path relative to the release, such as `tmp/pids`, or to the home,
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 
+from farmd.base.files.upload_names import SQLITE_SUFFIXES
 from farmd.config.app.values import HOME
 
 CONFINED_MARK = ".farm-confined"
@@ -76,6 +77,23 @@ def is_named_like_file(place: str) -> bool:
 def example_folder(names: Iterable[str]) -> str:
     """Return the first of the places `names` that could be an upload folder, for a message; "" if none could."""
     return next((name for name in names if not name.startswith((HOME, ".")) and not is_named_like_file(name)), "")
+
+
+def example_data(databases: Sequence[str]) -> str:
+    """Return a value of `data` for the places `databases`, for a message; "" if they are not SQLite's in a release."""
+    if not all(name.endswith(SQLITE_SUFFIXES) and not name.startswith(HOME) for name in databases):
+        return ""
+    # Rails has several in one folder. A single one may lie among the code, as Laravel's does.
+    is_folder = len(databases) > 1 or databases[0].startswith("storage/")
+    return folder_of(databases[0]) if is_folder else databases[0]
+
+
+def with_journals(names: Iterable[str]) -> list[str]:
+    """Return `names`, and for each file of SQLite those beside it that may hold some of its commits."""
+    places = []
+    for name in names:
+        places += [name, f"{name}-wal", f"{name}-journal"] if name.endswith(SQLITE_SUFFIXES) else [name]
+    return places
 
 
 def folder_of(place: str) -> str:

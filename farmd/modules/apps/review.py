@@ -36,14 +36,29 @@ def review_release(app: AppConfig, source: Path) -> None:
         if os.path.realpath(folder) == str(folder) and (database := find_database(folder)):
             databases.append(Path(database))
     names = sorted({str(path.relative_to(source)) for path in databases})
-    if names := [name for name in names if not places.is_of_tools(name)]:
-        raise DATABASE_IN_RELEASE.error(application=app.name, names=names)
-    declared = (*app.uploads, *app.disposable, *places.USUAL)
+    if names := [name for name in names if not (places.is_of_tools(name) or places.is_in(name, app.mirrored))]:
+        raise DATABASE_IN_RELEASE.error(application=app.name, names=names, data=places.example_data(names))
+    declared = (*app.uploads, *app.mirrored, *app.disposable, *places.USUAL)
     for manager in _plain_files(source, ("manage.py", "*/manage.py")):
         folders = [str((manager.parent / name).relative_to(source)) for name in _media_roots(manager.parent)]
-        last_names = {os.path.basename(folder) for folder in app.uploads + app.disposable}  # BASE_DIR may be elsewhere.
+        # BASE_DIR may be elsewhere.
+        last_names = {os.path.basename(folder) for folder in (*app.uploads, *app.mirrored, *app.disposable)}
         if folders and not any(places.is_in(name, declared) or Path(name).name in last_names for name in folders):
             raise MEDIA_UNDECLARED.error(application=app.name, folder=folders[0])
+
+
+def brought_data(app: AppConfig, source: Path) -> list[str]:
+    """Return the names in the folder `source` that hold data for the mirror of `app`. A link holds none."""
+    source, names = source.resolve(), []
+    for name in places.with_journals(app.mirrored):
+        path = source / name
+        if os.path.realpath(path) != str(path):
+            continue
+        # An empty folder is in git by a hidden file, such as Rails' storage/.keep.
+        files = (file for _, _, files in os.walk(path) for file in files if not file.startswith("."))
+        if (path.is_file() and path.stat().st_size) or any(files):
+            names.append(name)
+    return names
 
 
 def _media_roots(project: Path) -> list[str]:

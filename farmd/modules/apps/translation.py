@@ -22,22 +22,25 @@ from farmd.config.upload_folders import application_uploads
 from farmd.model import schedules
 from farmd.model.databases import Database, Product
 from farmd.modules.apps import layout
-from farmd.modules.apps.jobs import jobs_module_text, worker_settings
+from farmd.modules.apps.jobs import jobs_module_text, timer_lines, worker_settings
 
 _HEAD = "# Made from farm-app.toml. A deployment rewrites what that file decides, and keeps the rest.\n"
 
 
-def module_changes(app: AppConfig, modules: Mapping[str, str], busy_ports: Collection[int] = ()) -> dict[str, str]:
+def module_changes(
+    app: AppConfig, modules: Mapping[str, str], busy_ports: Collection[int] = (), pair: Mapping[str, object] = {}
+) -> dict[str, str]:
     """Return the module.toml texts, by module, that must change for `app`. An empty text removes its module.
 
     `modules` has the cluster's present texts; "" stands for a module without one, such as a SafeKit package. A new
-    application gets none of the `busy_ports`. Raises Refused if a module that was not made for `app` has its name.
+    application gets none of the `busy_ports`, and with `data` the keys `pair`: its `nodes` and `mirror_port`. Raises
+    Refused if a module that was not made for `app` has its name.
     """
     # A rollback removes no upload folder: the earlier release has the same link, and must find the same files.
     kept_uploads = module_values(modules.get(app.name, "")).get("uploads", ())
     app = replace(app, uploads=tuple(dict.fromkeys((*kept_uploads, *app.uploads))))
     jobs_name, jobs_text = layout.jobs_module(app.name), jobs_module_text(app)
-    fresh = {app.name: _main_module_text(app, free_site_port(app.name, modules, busy_ports))}
+    fresh = {app.name: _main_module_text(app, free_site_port(app.name, modules, busy_ports), pair)}
     if jobs_text or application_of(modules.get(jobs_name, "")) == app.name:
         fresh[jobs_name] = jobs_text and _HEAD + jobs_text
     changes = {}
@@ -57,7 +60,7 @@ def with_both(old: AppConfig, new: AppConfig) -> AppConfig:
 
     A worker whose `instances` change is left out, so that its unit has stopped before its other module starts it.
     """
-    new_instances = {worker.name: worker.instances for worker in new.workers}
+    new_instances = {worker.name: worker.instances for worker in new.workers if not new.data}
     moved = {worker.name for worker in old.workers if new_instances.get(worker.name) not in (None, worker.instances)}
     workers = {worker.name: worker for worker in (*new.workers, *old.workers) if worker.name not in moved}
     timers = {timer.name: timer for timer in (*new.timers, *old.timers)}
@@ -66,6 +69,7 @@ def with_both(old: AppConfig, new: AppConfig) -> AppConfig:
         hosts=tuple(dict.fromkeys((*new.hosts, *old.hosts))),
         static={**new.static, **old.static},
         packages=tuple(dict.fromkeys((*new.packages, *old.packages))),
+        mirrored=tuple(dict.fromkeys((*new.mirrored, *old.mirrored))),
         workers=tuple(workers.values()),
         timers=tuple(timers.values()),
     )
@@ -123,10 +127,13 @@ def free_site_port(name: str, modules: Mapping[str, str], busy_ports: Collection
     raise NO_FREE_PORT.error(application=name, first=layout.PORTS[0], last=layout.PORTS[-1])
 
 
-def _main_module_text(app: AppConfig, port: int) -> str:
-    """Return the module.toml that runs the web process of `app` at `port`, and its workers for all nodes."""
+def _main_module_text(app: AppConfig, port: int, pair: Mapping[str, object]) -> str:
+    """Return the module.toml that runs the web process of `app` at `port`, and its workers for all nodes.
+
+    With `data` it runs all workers and the timers, on a mirror with the keys `pair`.
+    """
     folder = layout.folder(app.name)
-    workers = [worker for worker in app.workers if worker.instances is Instances.ALL]
+    workers = [worker for worker in app.workers if worker.instances is Instances.ALL or app.data]
     services = [layout.unit(app.name, process) for process in (WEB, *(worker.process for worker in workers))]
     site: dict[str, object] = {"hosts": app.hosts, "port": port}
     if not app.https:
@@ -134,23 +141,37 @@ def _main_module_text(app: AppConfig, port: int) -> str:
     if app.static:
         site["static"] = {prefix: str(_real_folder(app, below)) for prefix, below in app.static.items()}
     tables: dict[str, Mapping[str, object]] = {
-        "[application]": {"name": app.name},
+        "[application]": {"name": app.name, "data": app.data} if app.data else {"name": app.name},
         "[site]": site,
         "[[shared]]": {"path": str(folder)},
         "[[release]]": {"path": str(folder), "user": layout.user(app.name), "timeout": "30m"},
     }
     for worker in workers:
         tables[f"[settings.{key_text(layout.unit(app.name, worker.process))}]"] = worker_settings(worker)
-    lines = [f"services = {inline(services)}", 'balance = "load"']
+    lines = [f"services = {inline(services)}", *(_mirror_lines(app.name, pair) if app.data else ['balance = "load"'])]
     lines += [f"uploads = {inline(app.uploads)}"] if app.uploads else []
     lines += [f"packages = {inline(app.packages)}"] if app.packages else []
     for header, keys in tables.items():
         lines += ["", header, *(f"{key} = {inline(value)}" for key, value in keys.items())]
-    return _HEAD + "\n".join([*lines, ""])
+    return _HEAD + "\n".join([*lines, *(timer_lines(app) if app.data else ()), ""])
+
+
+def _mirror_lines(name: str, pair: Mapping[str, object]) -> list[str]:
+    keys = {
+        "mode": "mirror",
+        **pair,
+        "directories": [str(layout.data_folder(name))],
+        "ack": "strict",  # Rails commits without an fsync.
+        "trial": "auto",
+        "local": [str(layout.folder(name)), str(layout.home(name))],  # It can write only disposable files there.
+    }
+    return [f"{key} = {inline(value)}" for key, value in keys.items()]
 
 
 def _real_folder(app: AppConfig, name: str) -> Path:
-    """Return where the folder `name` of a release of `app` is, without the link to an upload folder."""
+    """Return where the folder `name` of a release of `app` is, without the link to an upload folder or the mirror."""
+    if any(map(Path(name).is_relative_to, app.mirrored)):
+        return layout.data_folder(app.name) / name
     is_uploaded = any(Path(name).is_relative_to(uploads) for uploads in app.uploads)
     return (application_uploads(app.name) if is_uploaded else layout.folder(app.name)) / name
 

@@ -46,9 +46,9 @@ def applications(statuses: Mapping[str, FarmStatus]) -> list[ApplicationData]:
         failing = {check["resource"] for check in module["checks"] if check["state"] == "down"}
         for worker, check in part["workers"].items():
             nodes = application["workers"].setdefault(worker, [])
-            if module["state"] in ("UP", "ALONE") and check not in failing:
+            if module["state"] in ("UP", "ALONE", "PRIM") and check not in failing:
                 nodes.append(node)
-        if module["name"] != name:
+        if module["name"] != name or module["mode"] == "mirror":
             application["timers"] = timers_of(module["name"], statuses)
     for _, module, part in _parts(statuses):
         workers = by_name[part["name"]]["workers"]

@@ -9,7 +9,11 @@ _DECLARE = (
     'In farm-app.toml, name the folder in `uploads`{folder:?, as in uploads = ["{folder}"]}, which gives its files to '
     "all nodes, or in `disposable` if they may be lost. A single file belongs into such a folder. Then deploy"
 )
-_USE_MIRROR = "Keep the data in a database on a mirror, such as PostgreSQL: see `farmctl help database`"
+_USE_MIRROR = (
+    'For SQLite, name the file or its folder in `data` of farm-app.toml{data:?, as in data = "{data}"}, which puts it '
+    "on a mirror. Or use a database server: see `farmctl help database`"
+)
+_DATA_PAGE = "application#sqlite-and-other-files"
 
 FILES_ON_ONE_NODE = error(
     "application-files-on-one-node",
@@ -67,5 +71,40 @@ DATABASE_WRITE = DATABASE_FILE.variant(
 )
 DATABASE_IN_RELEASE = DATABASE_FILE.variant(
     text="its release has a database file, of which each node would have its own: {names}",
-    remedy="Nothing has changed. Leave the file out of the release. " + _USE_MIRROR,
+    remedy="Nothing has changed. If it needs no such file, leave that out of the release. " + _USE_MIRROR,
+)
+
+DATA_KEY_CHANGED = refusal(
+    "application-data-changed",
+    "application {application}",
+    'its data are on a mirror as data = "{data}", and this release would not find them',
+    "Nothing has changed. Keep that line in farm-app.toml. To do without it, run `farmctl module remove "
+    "{application}`, which keeps the data in {removed}. Then set its secrets again, and deploy",
+    runbook=_DATA_PAGE,
+)
+DATA_KEY_ADDED = DATA_KEY_CHANGED.variant(
+    text="it runs on all nodes, and only a new application can have `data`",
+    remedy="Nothing has changed. Run `farmctl module remove {application}`, which keeps its files and uploads in "
+    "{removed}. Copy those that it needs into your folder, set its secrets again, and deploy",
+)
+FIRST_DATA_NOT_COPIED = refusal(
+    "application-data-not-copied",
+    "application {application}",
+    "its data cannot be copied into the folder for its mirror: {cause}",
+    "Your own files are unchanged. Fix that, and deploy again",
+    runbook=_DATA_PAGE,
+    raises=FarmError,
+)
+DATA_WITHOUT_PRIMARY = refusal(
+    "application-data-elsewhere",
+    "application {application}",
+    "no node is the primary of its mirror, so its data cannot be used",
+    "`farmctl status {application}` says why. If it is stopped, run `farmctl module start {application} --node all`",
+    runbook=_DATA_PAGE,
+)
+DATA_HAVE_MOVED = DATA_WITHOUT_PRIMARY.variant(
+    text="{me} is no longer its primary, so `migrate` cannot run there", remedy="Deploy again", raises=FarmError
+)
+ONE_OFF_AWAY_FROM_DATA = DATA_WITHOUT_PRIMARY.variant(
+    text="only its primary, {primary}, can use its data", remedy="Run the command on {primary}"
 )

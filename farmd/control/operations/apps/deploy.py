@@ -23,6 +23,7 @@ from farmd.config.app.reader import parse_app, read_app_text
 from farmd.config.app.values import APP_FILE, Instances
 from farmd.config.module.proxy_text import PROXY_MODULE
 from farmd.control.operations import clock
+from farmd.control.operations.apps import data
 from farmd.control.operations.apps.modules import await_removal, change_modules, living_nodes
 from farmd.control.operations.apps.plan import AppPlan, check_on_nodes, module_texts, plan_release, release_file
 from farmd.control.operations.apps.provisions import (
@@ -41,10 +42,10 @@ from farmd.control.operations.deploying.sync import sync
 from farmd.control.operations.planning import is_busy, member_status, serving_nodes
 from farmd.control.operations.progress import Progress, Steps, run, uninterrupted, wait
 from farmd.control.operations.runner import OperationKind, Run
-from farmd.model.plans import ChangePlan, Consent, PlanStep
+from farmd.model.plans import ChangePlan, Consent, Needs, PlanStep, Risk
 from farmd.model.rolling import START_S, ReleaseOrder
 from farmd.modules.apps import layout
-from farmd.modules.apps.review import review_release
+from farmd.modules.apps.review import brought_data, review_release
 from farmd.modules.apps.translation import module_changes, module_values
 
 _FOLDER_S = 60
@@ -89,13 +90,13 @@ def _deploy(deployment: AppRun) -> Steps[None]:
         order = _with_unpacked_archive(order)
     try:
         text = _read_release(cluster, order)
-        provisions = plan_provisions(cluster, order.name, AppNeeds.of(parse_app(text)))
-        plan = plan_release(cluster, text, vip=order.vip, databases=provisions.databases)
+        provisions = plan_provisions(cluster, order.name, AppNeeds.of(parse_app(text), order.release.source))
+        plan = plan_release(cluster, text, vip=order.vip, databases=provisions.databases, pair=provisions.pair)
         if provisions.addition or provisions.random_secrets:
             consent = _consent_to(provisions, order, deployment.record.consent)
             check_provisions(cluster, provisions)
             yield from provide(cluster, provisions, order.vip, consent)
-            plan = plan_release(cluster, text, vip=order.vip, databases=provisions.databases)
+            plan = plan_release(cluster, text, vip=order.vip, databases=provisions.databases, pair=provisions.pair)
         yield from warn_of_hidden_variables(cluster, plan.app)
         check_on_nodes(cluster, plan)
         changed = {**plan.before_files, **plan.after_files}
@@ -145,7 +146,12 @@ def _plan(cluster: Clients, order: AppOrder) -> ChangePlan:
         check_provisions(cluster, provisions)
     plan = release_plan(status, order.release, order.name, serving_nodes(status))
     review = PlanStep("review", f"Check {APP_FILE}, and give the modules of {order.name} what the release needs")
-    return ChangePlan(plan.what, (review, *provisions.plan.steps, *plan.steps), (*provisions.plan.risks, *plan.risks))
+    risks = [*provisions.plan.risks, *plan.risks]
+    if needs.data and not provisions.data_mirror:
+        risks.append(
+            Risk("interrupted", f"{order.name} runs on one node, so it is down while it restarts", Needs.NOTHING)
+        )
+    return ChangePlan(plan.what, (review, *provisions.plan.steps, *plan.steps), tuple(risks))
 
 
 def _consent_to(provisions: Provisions, order: AppOrder, given: Consent) -> Consent:
@@ -188,16 +194,25 @@ def _read_release(cluster: Clients, order: AppOrder) -> str:
 
 def _release(cluster: Clients, order: AppOrder, plan: AppPlan) -> Steps[Progress]:
     """Add to the modules what `plan` needs, and take all nodes to the release. Return the last step, unyielded."""
-    yield from change_modules(cluster, plan.before_files)
+    app, first_data = plan.app, {}
+    if app.data and plan.is_new:
+        yield from data.make_first_data(app, Path(order.release.source))
+        first_data = {"data_of": app.name, "data_on": cluster.client().modules().node}
+    elif order.release.action == "deploy" and (names := brought_data(app, Path(order.release.source))):
+        yield Progress("data", data.data_left_out_text(names), kind="remark")
+    yield from change_modules(cluster, plan.before_files, **first_data)
     if not plan.has_release:
         path = str(layout.folder(order.name))
         yield Progress("folder", f"making the user {layout.user(order.name)} and {path} on all nodes")
         yield from clear_folder(cluster, order.name, path)
     paths, owner = [str(layout.folder(order.name))], layout.user(order.name)
     is_rollback = order.release.action == "rollback"
-    steps = run_release_order(cluster, replace(order.release, paths=paths, owner="" if is_rollback else owner))
-    last = yield from without_last(steps)
-    if plan.is_new and any(worker.instances is Instances.ONE for worker in plan.app.workers):
+    release = replace(order.release, paths=paths, owner="" if is_rollback else owner)
+    primary = (yield from data.await_primary(cluster, app.name)) if app.data else ""
+    last = yield from without_last(run_release_order(cluster, release, primary=primary))
+    if plan.is_new and app.data:
+        yield from data.await_standby(cluster, app.name)
+    elif plan.is_new and any(worker.instances is Instances.ONE for worker in plan.app.workers):
         yield from _await_workers(cluster, order.name)
     return last
 

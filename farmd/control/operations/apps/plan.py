@@ -17,6 +17,7 @@ from farmd.config.app.values import APP_FILE, WEB, AppConfig
 from farmd.config.module.proxy_text import PROXY_MODULE, proxy_module_text
 from farmd.config.positions import ValidationError
 from farmd.config.toml_text import config_error
+from farmd.control.operations.apps.data import refuse_other_data
 from farmd.control.operations.change import patient_client
 from farmd.control.operations.clients import Clients
 from farmd.control.operations.deploying.sync import sync
@@ -50,22 +51,29 @@ class AppPlan:
 
 
 def plan_release(
-    cluster: Clients, text: str, path: Path = Path(APP_FILE), vip: str = "", databases: Sequence[Database] = ()
+    cluster: Clients,
+    text: str,
+    path: Path = Path(APP_FILE),
+    vip: str = "",
+    databases: Sequence[Database] = (),
+    pair: Mapping[str, object] = {},
 ) -> AppPlan:
     """Plan the release whose `farm-app.toml` has `text`. Raises FarmError.
 
     `path` is the file's name in errors. `vip` is for the proxy, if the cluster has none. `databases` are new or
-    have changed.
+    have changed. `pair` has the `nodes` and the `mirror_port` for a new application with `data`.
     """
     app = parse_app(text, path)
     modules = module_texts(cluster)
     if errors := [*schedule_errors(app), *_host_errors(app, modules)]:
         raise config_error(errors, text, path)
+    refuse_other_data(app, modules)
     old_text = release_file(cluster, app.name) if application_of(modules.get(app.name, "")) == app.name else ""
     both = app
     with suppress(ConfigError):  # There is no release, or an older farmd has accepted it.
         both = with_both(parse_app(old_text), app)
-    before_files = module_changes(both, modules, listening_ports()) | proxy_change(cluster, app.name, modules, vip)
+    before_files = module_changes(both, modules, listening_ports(), pair)
+    before_files |= proxy_change(cluster, app.name, modules, vip)
     if databases:
         before_files[app.name] = with_databases(before_files.get(app.name) or modules[app.name], databases)
     between = {name: module_text for name, module_text in modules.items() if name not in before_files}

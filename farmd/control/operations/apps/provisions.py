@@ -10,6 +10,7 @@ import secrets
 from base64 import b64encode
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from pathlib import Path
 
 from farmd.base.findings.catalogue import provisions as findings
 from farmd.base.findings.catalogue.applications import APPLICATION_NAME_TAKEN
@@ -29,6 +30,7 @@ from farmd.model.databases import Database, Product
 from farmd.model.plans import ChangePlan, Consent, PlanStep, Risk
 from farmd.modules.apps.account import listening_ports
 from farmd.modules.apps.database_variables import variable_names
+from farmd.modules.apps.review import brought_data
 from farmd.modules.apps.translation import module_values, provided_databases
 from farmd.modules.databases.job import DatabaseAction, DatabaseJob
 
@@ -42,12 +44,16 @@ class AppNeeds:
     own_packages: tuple[str, ...] = ()
     databases: tuple[Database, ...] = ()
     random_secrets: tuple[str, ...] = ()
+    data: str = ""
+    first_data: tuple[str, ...] = ()
+    """The names in the release that have files for the mirror of `data`."""
 
     @classmethod
-    def of(cls, app: AppConfig) -> AppNeeds:
-        """Return the needs of `app`."""
+    def of(cls, app: AppConfig, source: str = "") -> AppNeeds:
+        """Return the needs of `app`, whose release is in the folder `source`, if it is a new one."""
         own = tuple(own_packages(app.static, app.uploads, app.databases))
-        return cls(app.packages, own, app.databases, app.random_secrets)
+        first_data = tuple(brought_data(app, Path(source))) if source else ()
+        return cls(app.packages, own, app.databases, app.random_secrets, app.data, first_data)
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,12 +68,27 @@ class Provisions:
     databases: Sequence[Database] = ()
     """Those that are new or get more, each with its module and with what it has had."""
     random_secrets: Sequence[str] = ()
+    data_mirror: NewMirror | None = None
+    """The mirror that a new application with `data` is. It comes and goes with the application's module."""
+    first_data: Sequence[str] = ()
+
+    @property
+    def pair(self) -> dict[str, object]:
+        """The keys that `data_mirror` gives the application's module."""
+        new = self.data_mirror
+        return {"nodes": [new.primary, new.standby], "mirror_port": new.mirror_port} if new else {}
+
+    @property
+    def new_mirrors(self) -> list[NewMirror]:
+        """Those of the databases, and that of `data`."""
+        return [*self.mirrors.values(), *filter(None, [self.data_mirror])]
 
     @property
     def addition(self) -> str:
         """The first thing that only an administrator may add, or ""."""
         names = [*self.new_packages, *(name for names in self.lacking.values() for name in names)]
         additions = [f"a database or an extension in {database.product.brand}" for database in self.databases]
+        additions += ["a mirror for its data"] if self.data_mirror else []
         return next(iter([*additions, *(f"the package {name}" for name in names)]), "")
 
     @property
@@ -87,6 +108,12 @@ class Provisions:
                 risks.append(Risk("database-adopted", text))
             if database.extensions:
                 risks.append(Risk("extensions-made", f"The superuser installs {listed(database.extensions)}"))
+        if own := self.data_mirror:
+            text = f"Run {own.module} on {own.primary}, with its data on a mirror and {own.standby} as its standby"
+            steps.append(PlanStep("add-mirror", text, own.primary))
+            if self.first_data:  # A developer's database may have an account with a weak password.
+                text = f"Visitors get the data that your folder has in {listed(self.first_data)}"
+                risks.append(Risk("data-brought", text))
         if self.random_secrets:
             steps.append(PlanStep("make-secrets", f"Give {listed(self.random_secrets)} a random value"))
         return ChangePlan(f"Provide for {self.application}", tuple(steps), tuple(risks))
@@ -130,7 +157,13 @@ def plan_provisions(cluster: Clients, application: str, needs: AppNeeds) -> Prov
     known_packages = module_values(modules.get(application, "")).get("packages", ())
     new_packages = [name for name in needs.packages if name not in known_packages]
     random_secrets = [name for name in needs.random_secrets if name not in present]
-    return Provisions(application, lacking, new_packages, mirrors, databases, random_secrets)
+    data_mirror = None
+    if needs.data and application not in modules:  # This node is its primary, because the first files are here.
+        ports = [mirror.mirror_port for mirror in mirrors.values()]
+        data_mirror = plan_mirror(cluster, application, application, modules, taken_ports=ports)
+    return Provisions(
+        application, lacking, new_packages, mirrors, databases, random_secrets, data_mirror, needs.first_data
+    )
 
 
 def plan_mirror(

@@ -14,7 +14,9 @@ from farmd.base.errors import reason_and_file
 from farmd.base.files import checkout
 from farmd.base.findings.catalogue.applications import RELEASE_NOT_COPIED
 from farmd.config.app.values import APP_FILE
+from farmd.config.shared_paths import overlap
 from farmd.control.operations.deploying import archive
+from farmd.modules.apps.places import is_in
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,12 +28,18 @@ class CopiedRelease:
     """The names that `checkout.left_out` has kept out of it."""
 
 
-def copy_release(source: Path, *, is_built_on_nodes: bool, uploads: Collection[str] = ()) -> CopiedRelease:
-    """Copy the release in the folder `source`, without the folders `uploads`. No link is followed. Raises FarmError."""
+def copy_release(
+    source: Path, *, is_built_on_nodes: bool, uploads: Collection[str] = (), data: Collection[str] = ()
+) -> CopiedRelease:
+    """Copy the release in the folder `source`, without the folders `uploads`. No link is followed. Raises FarmError.
+
+    The names `data` are copied whole, even if git ignores them.
+    """
     top = archive.make_private_folder()
     try:
         left_out = checkout.left_out(source, needed=[APP_FILE], is_built_on_nodes=is_built_on_nodes)
-        _copy_tree(source, top / "files", {*left_out, *uploads})
+        left_out = {name for name in left_out if not is_in(name, data)}
+        _copy_tree(source, top / "files", {*left_out, *uploads}, data)
     except BaseException as error:
         shutil.rmtree(top, ignore_errors=True)
         if isinstance(error, OSError):
@@ -40,7 +48,12 @@ def copy_release(source: Path, *, is_built_on_nodes: bool, uploads: Collection[s
     return CopiedRelease(top / "files", sorted(left_out))
 
 
-def _copy_tree(source: Path, target: Path, skipped: Collection[str]) -> None:
+def _copy_tree(source: Path, target: Path, skipped: Collection[str], data: Collection[str]) -> None:
+    def is_copied(place: Path) -> bool:
+        if any(overlap(place, Path(name)) for name in data):
+            return True
+        return not any(str(above) in skipped for above in (place, *place.parents))
+
     def fail(error: OSError) -> None:
         """Raise the error of a folder that cannot be read, which `fwalk` would skip."""
         raise error
@@ -48,8 +61,8 @@ def _copy_tree(source: Path, target: Path, skipped: Collection[str]) -> None:
     for path, folders, files, parent in os.fwalk(source, onerror=fail):
         folder = Path(path).relative_to(source)
         (target / folder).mkdir(0o755)
-        folders[:] = [name for name in folders if str(folder / name) not in skipped]
-        files = [name for name in files if str(folder / name) not in skipped]
+        folders[:] = [name for name in folders if is_copied(folder / name)]
+        files = [name for name in files if is_copied(folder / name)]
         for name in (*folders, *files):
             _copy_entry(name, parent, target / folder / name)
 

@@ -154,12 +154,13 @@ KIND = OperationKind(
 
 
 def run_release_order(
-    cluster: Clients, order: ReleaseOrder, *, is_first: bool = False, is_exact: bool = False
+    cluster: Clients, order: ReleaseOrder, *, is_first: bool = False, is_exact: bool = False, primary: str = ""
 ) -> Steps[None]:
     """Deploy, publish or roll back shared paths node by node, as `order` says. A failure undoes it on all nodes.
 
     If the release `is_first`, nothing can run without it, so the way back waits for no check. If it `is_exact`, or
-    is unpacked, what belongs to no release is left out already.
+    is unpacked, what belongs to no release is left out already. An application that runs only on its `primary`
+    switches there first.
     """
     pace = RollPace(order.check_timeout_seconds, order.within_seconds, order.force)
     noun = _NOUNS[order.action]
@@ -175,7 +176,7 @@ def run_release_order(
             if (yield from release.prepare()):
                 roll.what = f"{noun} of {listed(order.paths or release.paths)}"
                 roll.leases.narrow(roll.what, release.paths)
-                rollout = _Rollout(roll, release, order, is_first=is_first)
+                rollout = _Rollout(roll, release, order, is_first=is_first, primary=primary)
                 yield from rollout.run()
     except FarmError:
         if order.action == "publish" and rollout is not None and rollout.is_rejected:
@@ -204,7 +205,10 @@ def _set_edit_aside(cluster: Clients, paths: list[str], roll: str) -> Steps[None
 class _Rollout:
     """Switches the nodes to a release that all have staged."""
 
-    def __init__(self, roll: Roll, release: StagedRelease, order: ReleaseOrder, *, is_first: bool) -> None:
+    def __init__(
+        self, roll: Roll, release: StagedRelease, order: ReleaseOrder, *, is_first: bool, primary: str = ""
+    ) -> None:
+        self._primary = primary
         self._is_first = is_first
         self._roll = roll
         self._leases = roll.leases
@@ -225,6 +229,7 @@ class _Rollout:
         nodes = [node for node in self._roll.nodes if node in self._release.nodes]
         if self._order.action == "publish":  # The edit is on its disk already, where any reload would load it.
             nodes.sort(key=lambda node: node == self._leases.me)
+        nodes.sort(key=lambda node: node != self._primary)  # The first node migrates, which needs the data.
         if self._needs_canary:
             serving = [node for node in nodes if well_served(self._leases.held[node])]
             if len(serving) < 2:
@@ -285,7 +290,7 @@ class _Rollout:
         excused = () if self._order.action == "deploy" else failed_before
         if checks := (yield from self._roll.check(node, excused=excused)):
             yield Progress("checked", f"{node}: has passed {counted(checks, 'check')}", node, {"count": checks})
-        elif not any(map(stacks.stack_at, self._release.paths)):  # A stack has checks, unless this is its standby.
+        elif not (self._primary or any(map(stacks.stack_at, self._release.paths))):  # A standby has no checks.
             yield Progress("unchecked", f"no check on {node} has passed with the release", node, kind="warning")
         return checks
 

@@ -229,6 +229,7 @@ def _await_return(cluster: Clients, survey: RemovalSurvey, removal: PlannedRemov
         patient_client(cluster).forget_application(application)
         yield from await_removal(application)
         text = f"the application {application} is removed; each node keeps its last files in {layout.REMOVED}"
+        text += f", and its data in {application}-TIME/data there" if removal.replicas else ""
         return ".\n".join([text, *(yield from release_databases(cluster, application, removal.text))])
     lines = [f"the settings and scripts of {name} are kept in {store.previous_version(survey.farm_toml, name)}"]
     has_mirror = False

@@ -14,6 +14,7 @@ from contextlib import suppress
 
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.durable import replace_file
+from farmd.base.findings.catalogue.application_data import DATA_HAVE_MOVED
 from farmd.base.findings.catalogue.releases import RELEASE_COMMAND_FAILED
 from farmd.base.findings.catalogue.sync import SYNC_FAILED
 from farmd.base.terminal import printable
@@ -26,13 +27,15 @@ from farmd.files.shared_paths.applications.application_data import add_strays, n
 from farmd.files.shared_paths.applications.application_refusals import is_confined, refusal_error, refused_since_prepare
 from farmd.files.shared_paths.applications.release_commands import run_shown
 from farmd.files.shared_paths.applications.services import LoadedService
-from farmd.host import systemd
+from farmd.host import datafolders, systemd
 from farmd.modules.apps import layout, units
+from farmd.modules.apps.data_links import is_mounted_writable
 from farmd.modules.apps.launch import UNLINK
 from farmd.modules.apps.refused_writes import refused_places
 
 _DAEMON_S = 30.0
 _FIRST_START_S = 30.0
+_ANSWER_S = 10.0
 _POLL_S = 0.1
 _LAST_LINES = 40
 
@@ -60,6 +63,7 @@ def load_application(
         finally:
             note_prepare(layout.folder(name))
         if migrates:
+            _take_data(shared, me)
             _run_once(shared, MIGRATE, me, report)
         # The ledger is about to say that this node owes no `prepare`, which must hold after a power cut.
         trees.flush_all(layout.folder(name))
@@ -68,10 +72,14 @@ def load_application(
     except OSError as error:
         raise SYNC_FAILED.error(path=shared.path, me=me, cause=reason_and_file(error)) from error
     try:
+        if shared.has_data and not is_mounted_writable(layout.data_folder(name)):
+            return  # It runs on another node.
         if not is_first:
             _restart_processes(name, me, daemon, report)
         elif is_tentative:
             asyncio.run(_await_first_start(name, me))
+        if shared.has_data and is_tentative:
+            _await_answer(name, me, daemon)
     except FarmError as error:
         if is_confined(name) and (refused := refused_since_prepare(name)):
             raise refusal_error(name, refused) from error
@@ -116,6 +124,16 @@ def _await_packages(daemon: Client) -> None:
             time.sleep(5 * _POLL_S)
 
 
+def _take_data(shared: SharedPath, me: str) -> None:
+    """Give the application of `shared` the files in its mirror, if it has one. Raises FarmError on a standby."""
+    name = shared.application
+    if not shared.has_data:
+        return
+    if not is_mounted_writable(layout.data_folder(name)):
+        raise DATA_HAVE_MOVED.error(application=name, me=me)
+    datafolders.assign(layout.user(name), str(layout.data_folder(name)))
+
+
 def _run_once(
     shared: SharedPath, process: str, me: str, report: Callable[..., None], arguments: Sequence[str] = ()
 ) -> None:
@@ -126,6 +144,8 @@ def _run_once(
     with suppress(FarmError):  # That of an agent that was killed may still run.
         asyncio.run(systemd.stop(unit, timeout_s))
     settings = [*units.service_settings(name), ("RuntimeMaxSec", f"{timeout_s:g}"), ("TimeoutStopSec", "5")]
+    if shared.has_data and process == PREPARE:  # It runs on all nodes, and must work alike where the data are not.
+        settings.append(("TemporaryFileSystem", f"{layout.data_folder(name)}:mode=0777"))
     argv = ["systemd-run", "--quiet", "--collect", "--wait", "--pipe", f"--unit={unit}"]
     argv += [f"--description=farmd: {process} of the application {name}"]
     argv += [f"--property={key}={value}" for key, value in settings]
@@ -153,6 +173,22 @@ def _restart_processes(name: str, me: str, daemon: Client, report: Callable[...,
     processes = [LoadedService(layout.unit(name, WEB), listens=True), *map(LoadedService, workers)]
     report("restarting", units=[process.unit for process in processes])
     services.restart(processes, services.invocations(processes), me, daemon)
+
+
+def _await_answer(name: str, me: str, daemon: Client) -> None:
+    """Wait a while until the application `name` passes its checks here. Raises FarmError if its web process ends.
+
+    No other node serves it, so the way back must not wait until the checks have had all their time.
+    """
+    web = layout.unit(name, WEB)
+    until_s = time.monotonic() + _ANSWER_S
+    while time.monotonic() < until_s:
+        if (state := asyncio.run(systemd.show(web))).active == "failed":
+            asyncio.run(services.require_start(LoadedService(web), state, me))
+        with suppress(FarmError):  # The deployment asks again.
+            if all(check["passes"] for check in daemon.run_checks(modules=[name]).data["checks"]):
+                return
+        time.sleep(5 * _POLL_S)
 
 
 async def _await_first_start(name: str, me: str) -> None:

@@ -58,6 +58,12 @@ def with_confined_mark(release: Manifest, base: Manifest) -> Manifest:
     return release.edited({places.CONFINED_MARK: earlier if earlier and earlier.data == data else mark})
 
 
+def without_data(release: Manifest) -> Manifest:
+    """Return `release` without the names at which each node has a link to the application's mirror."""
+    names = [name for name in places.with_journals(app_of(release).mirrored) if release.entry(name)]
+    return release.edited(dict.fromkeys(names)) if names else release
+
+
 def note_prepare(release: Path) -> None:
     """Note that what is new in the folder `release` since the switch was built by `prepare`."""
     with suppress(FileNotFoundError):

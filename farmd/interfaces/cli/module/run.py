@@ -12,11 +12,15 @@ from typing import Annotated
 import typer
 
 from farmd.base import programs
+from farmd.base.errors import NotFound
+from farmd.base.findings.catalogue.application_data import DATA_WITHOUT_PRIMARY, ONE_OFF_AWAY_FROM_DATA
 from farmd.base.findings.catalogue.one_offs import NOT_AN_APPLICATION, ONE_OFF_NEEDS_ROOT, ONE_OFF_TOO_EARLY
+from farmd.control.operations.apps.data import find_primary
 from farmd.host import systemd
 from farmd.interfaces.cli.options import DatabaseOption
 from farmd.interfaces.cli.session import Session, verb
 from farmd.modules.apps import layout, units
+from farmd.modules.apps.translation import module_values
 
 _WAIT = 'trap : INT QUIT; "$@"; exit'
 """A shell stays the unit's main process, because systemd-run reports success for a command that SIGTERM has ended."""
@@ -53,18 +57,32 @@ def shell(
 
 
 def _run_process(session: Session, application: str, process: str, arguments: list[str]) -> None:
-    module = session.client().module(application).data
+    try:
+        module = session.client().module(application).data
+    except NotFound:
+        _refuse_away_from_data(session, application)
+        raise
     if "application" not in module:
         raise NOT_AN_APPLICATION.error(module=application)
     name = module["application"]["name"]
     if os.geteuid():
         raise ONE_OFF_NEEDS_ROOT.error(module=name)
+    if module["mode"] == "mirror":
+        _refuse_away_from_data(session, name)
     if module["waits_for"] or not layout.folder(name).is_dir():
         raise ONE_OFF_TOO_EARLY.error(module=name, cause=module["waits_for"] or "it has no release")
     argv = ["/bin/sh", "-c", _WAIT, "sh", *units.launcher_argv(name, 0, process), "--", *arguments]
     unit = layout.unit(name, "").removesuffix("@") + f".run-{secrets.token_hex(4)}.service"
     settings = units.service_settings(name)
     raise typer.Exit(_run_unit(unit, systemd.attached(argv, f"farmd: a one-off of {name}", unit, settings)))
+
+
+def _refuse_away_from_data(session: Session, name: str) -> None:
+    """Raise Refused if `name` is an application with `data`, and this node is not its primary."""
+    answer = session.client().configuration()
+    values = module_values(answer.data["modules"].get(name, ""))
+    if "data" in values.get("application", {}) and (primary := find_primary(session, name)[0]) != answer.node:
+        raise (ONE_OFF_AWAY_FROM_DATA if primary else DATA_WITHOUT_PRIMARY).error(application=name, primary=primary)
 
 
 def _run_unit(unit: str, argv: list[str]) -> int:

@@ -188,7 +188,8 @@ class StatusText:
 
     def _timer_lines(self) -> str:
         lines = []
-        for name in dict.fromkeys(name for name, _, _ in self._placed_modules() if name not in self._jobs_modules):
+        shown = {*self._jobs_modules, *(application["name"] for application in self.diagnosis.applications)}
+        for name in dict.fromkeys(name for name, _, _ in self._placed_modules() if name not in shown):
             for timer in timers_of(name, self.diagnosis.statuses):
                 lines.append(f"timer {timer['name']} of {name}: {timer_summary(timer, self.answer.generated_at)}")
         return "\n".join(lines)

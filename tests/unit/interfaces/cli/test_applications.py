@@ -173,7 +173,7 @@ def test_following_goes_on_where_it_was_when_a_node_returns(monkeypatch, capsys)
     [
         ({}, 0, NOT_AN_APPLICATION),
         ({"application": {"name": "shop"}}, 1000, ONE_OFF_NEEDS_ROOT),
-        ({"application": {"name": "shop"}, "waits_for": "it lacks its secrets"}, 0, ONE_OFF_TOO_EARLY),
+        ({"application": {"name": "shop"}, "mode": "farm", "waits_for": "it lacks its secrets"}, 0, ONE_OFF_TOO_EARLY),
     ],
     ids=["module", "user", "early"],
 )
