@@ -177,8 +177,8 @@ class SyncAgent:
     def _begin_job(self, verb: str, request: calls.SyncRequest) -> Message:
         """Start a sync job in a thread, and return its initial state, which has the job's name.
 
-        `verb` is `publish`, `deploy`, `compare`, `rollback` or `discard`; for an application also `clear` or
-        `describe`. Of the finished jobs, only the last `_KEPT_JOBS` are kept.
+        `verb` is `publish`, `deploy`, `compare`, `rollback` or `discard`; for an application also `clear`,
+        `describe` or `export`. Of the finished jobs, only the last `_KEPT_JOBS` are kept.
         """
         job = SyncJob(job=secrets.token_hex(8), steps=[], is_over=False)
 
@@ -186,11 +186,11 @@ class SyncAgent:
             job["steps"].append({"step": step, "node": node, "values": values})
             self._loop.call_soon_threadsafe(self._progress.set)
 
-        if verb in ("deploy", "clear", "describe") or (verb == "compare" and request.source):
+        if verb in ("deploy", "clear", "describe", "export") or (verb == "compare" and request.source):
             release = ReleaseJob(self._node, request, on_step)
             self._turns[job["job"]] = release.turns
             verbs = {"deploy": release.deploy, "clear": release.clear, "describe": release.describe}
-            work = verbs.get(verb, release.compare)
+            work = (verbs | {"export": release.export}).get(verb, release.compare)
         else:
             publication = Publication(self._node, request, on_step)
             self._turns[job["job"]] = publication.turns

@@ -6,6 +6,7 @@ from __future__ import annotations
 import grp
 import os
 import pwd
+import shutil
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -32,6 +33,7 @@ from farmd.files.shared_paths.in_use import below
 from farmd.files.shared_paths.node import SharedTree, SyncNode, SyncWork
 from farmd.files.shared_paths.publication import report_changes
 from farmd.files.shared_paths.turns import SteeredTurns
+from farmd.files.shared_paths.version_store.extracting import TreeExtractor
 from farmd.files.shared_paths.version_store.manifest import Manifest
 from farmd.files.shared_paths.version_store.recording import TreeRecorder
 
@@ -107,6 +109,25 @@ class ReleaseJob:
                 read = stack_text if tree.config.engine else app_text
                 text = read(tree.store.manifest(record, versions[-1])) if versions else ""
         self._all.report("app-file", text=text)
+
+    def export(self) -> None:
+        """Write an application's current release into a private folder, and report that. The caller deletes it.
+
+        The live folder would not do for a backup: it also has what `prepare` has built for this server.
+        """
+        node, tree = self._node, self._application_tree()
+        folder = Path(node.settings.kept).with_name("exported") / tree.config.application
+        with node.locked(SyncWork.LOOKING, LOCK_S):
+            node.tidy(tree)
+            with node.failing(tree.path):
+                shutil.rmtree(folder, ignore_errors=True)
+                folder.parent.mkdir(0o700, exist_ok=True)
+                folder.mkdir()
+                if (release := node.current(tree)) is not None:
+                    extractor = TreeExtractor(release, tree.path, node.me, tree.live.patterns)
+                    extractor.extract(folder, release.listing(release.root))
+            note = node.ledger[tree.path].version.note
+        self._all.report("exported", folder=str(folder), note=note)
 
     def _application_tree(self) -> SharedTree:
         """Return the requested tree. Raises FarmError unless it is an application's."""

@@ -59,7 +59,7 @@ from farmd.model.sync import CONSOLE_LINK, SyncData
 
 UNIT = "farm-sync.service"
 _CONDITION = "shared-paths"
-_ACTIONS = ("publish", "compare", "rollback", "discard", "deploy", "clear", "describe")
+_ACTIONS = ("publish", "compare", "rollback", "discard", "deploy", "clear", "describe", "export")
 _LONGEST_CAUSE = 500
 _ANSWER_S = 2.0
 _ENGINE_S = 0.02

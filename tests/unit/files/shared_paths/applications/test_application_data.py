@@ -9,12 +9,15 @@ import os
 import sqlite3
 import time
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
 from farmd.base.programs import CommandEnd
 from farmd.config.shared_paths import SharedPath
+from farmd.files.shared_paths.agent_calls import SyncRequest
 from farmd.files.shared_paths.applications.application_data import note_prepare
+from farmd.files.shared_paths.deployment import ReleaseJob
 from farmd.files.shared_paths.gate import SyncGate
 from farmd.files.shared_paths.trees import TICK_NS
 from farmd.modules.apps.places import CONFINED_MARK
@@ -102,6 +105,17 @@ STRAYS = {FILES: ["media", "public", "~/notes"]}
 
 def test_status_names_what_an_old_release_has_written_and_not_what_was_built(shop):
     assert (shop.findings(shop.first), shop.findings(shop.second)) == ({}, STRAYS)
+
+
+def test_an_exported_release_has_what_was_deployed_and_not_what_was_built(shop):
+    assert shop.deploy(DECLARED) is None
+    steps = []
+
+    ReleaseJob(shop.second.node, SyncRequest(["site"]), lambda *step: steps.append(step)).export()
+
+    folder = Path(steps[-1][-1]["folder"])
+    assert sorted(os.listdir(folder)) == [CONFINED_MARK, "farm-app.toml", "public"]
+    assert (os.listdir(folder / "public"), folder.parent.stat().st_mode & 0o777) == ([], 0o700)
 
 
 def test_a_deployment_is_refused_until_all_is_declared_and_then_confines_the_release(shop):
