@@ -619,7 +619,7 @@ class ModuleFile(Table):
     """Mode `farm`, or an application: the proxy sends the module the requests for its [host
     names](../how-to/proxy.md#several-sites). The module needs no VIP and no rule."""
     backup: Annotated[BackupTable | None, Key(modes=_MIRROR)] = None
-    """Mode `mirror`: the standby [backs up](../how-to/backup-restore.md#the-data) a clone of its replica."""
+    """Mode `mirror`: the standby [backs up](backups.md#your-own-backup-command) a clone of its replica."""
     vip: Annotated[list[ModuleVipTable], Field(max_length=MAX_VIPS)] = Field(default=[])
     """The module's VIPs. Modules may share one on different ports."""
     rule: Annotated[list[ModuleRuleTable], Field(max_length=200)] = Field(default=[])
