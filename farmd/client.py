@@ -437,7 +437,7 @@ class Client:
         `scan`: look at every file;
         `version`: where a rollback leads. `deploy` stages the folder `source` for the one path: see `steer_sync`.
         """
-        send = self._call if action in ("compare", "describe") else self._change
+        send = self._call if action in ("compare", "describe", "export") else self._change
         return send("POST", "/v1/sync", "SyncJob", {"action": action, "paths": list(paths), **wanted})
 
     def sync_job(self, job: str, after: int = 0) -> Answer[SyncJob]:
@@ -531,6 +531,10 @@ class Client:
         return self._call(
             "PUT", f"{application_path(application)}/secrets", "Operation", {"values": values}, extra_s=10
         )
+
+    def merge_list(self, route: str, text: str) -> Answer[Operation]:
+        """Merge the saved `text` of the list at `route`, such as "accounts" or "secrets", into this node's."""
+        return self._call("POST", f"/v1/{route}", "Operation", {"text": text})
 
     def forget_application(self, application: str) -> None:
         """Remove the secrets and the tokens of an application that is gone, from all nodes."""

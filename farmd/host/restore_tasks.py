@@ -93,7 +93,7 @@ class RestoreWork:
         self._fetched.mkdir(0o700)
         self._run_command()
         copies = self._copies()
-        if not any(os.listdir(copies[path]) for path in self._job.directories):
+        if not self._job.may_be_empty and not any(os.listdir(copies[path]) for path in self._job.directories):
             raise restoring.BACKUP_IS_EMPTY.error(directories=self._job.directories)
         self._give_to_local_owners(copies)
         self._require_room(copies)

@@ -144,6 +144,7 @@ CHANGES = {
     "change-module": _in_farmctl("module change"),
     "init": _in_farmctl("init"),
     "join": _in_farmctl("join"),
+    "back-up-cluster": _in_farmctl("cluster backup"),
     "restore-cluster": _in_farmctl("cluster restore"),
     "install": _in_farmctl("node install"),
     "uninstall": _in_farmctl("node uninstall"),

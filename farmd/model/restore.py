@@ -40,6 +40,8 @@ class RestoreJob:
     """More folders to restore, if the backup has them."""
     other_names: dict[str, str] = field(default_factory=dict)
     """For each directory, its real path on the module's other node, under which that node has backed it up."""
+    may_be_empty: bool = False
+    """A backup without a file is taken, too. One empty folder must not keep a whole cluster from its restore."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,6 +7,9 @@ from typing import Any, TypedDict
 
 PACKAGES_TASK = "packages"
 DATABASE_TASK = "database"
+BACKUP_TASK = "backup"
+REPOSITORY_TASK = "repository"
+"""Only asks the repository of the backups, and so does not wait for a backup that runs."""
 
 
 def task_unit(task: str) -> str:

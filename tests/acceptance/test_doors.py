@@ -22,6 +22,7 @@ FILES = {
     "/opt/given/release/index.html": "new\n",
     "/opt/given/shop/farm-app.toml": 'name = "shop"\nhosts = ["shop.example"]\n[web]\ncommand = "./serve $PORT"\n'
     '[timer.t]\ncommand = "true"\nschedule = "never"\n',
+    "/opt/given/restic.env": "RESTIC_PASSWORD=secret\n",
     "/opt/given/cache/module.toml": 'services = ["cron"]\n',
 }
 
@@ -146,7 +147,11 @@ CASES = [
     Case("change-module", "module change db --exclude '*.tmp'"),
     Case("init", f"init --vip {VIP + 1}", ends="has-a-cluster"),
     Case("join", "join 10.77.0.99 nonsense", ends="token-invalid"),
+    Case("back-up-cluster", "cluster backup", ends="no-repository"),
+    Case("back-up-cluster", "cluster backup --to /srv/restic", ends="backup-usage"),
+    Case("back-up-cluster", "cluster backup --to /srv/restic --env-file restic.env"),
     Case("restore-cluster", "cluster restore release/index.html", ends="has-a-cluster"),
+    Case("restore-cluster", "cluster restore --from /srv/restic --env-file restic.env", ends="cluster-not-new"),
     Case("install", "node install", ends="installed-from-package"),
     Case("uninstall", "node uninstall", ends="installed-from-package"),
     Case("open-firewall", "node firewall --open"),

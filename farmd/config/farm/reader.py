@@ -70,6 +70,7 @@ def parse(
         raise config_error(errors, text, path)
     balanced = frozenset(group_names(file) if file.farm.balance is Balance.LOAD else ())
     if modules:
+        from farmd.config.module.cluster_backup import with_cluster_backup
         from farmd.config.module.folder import Merge, dependency_cycles
         from farmd.config.module.pair import pair_problems, with_nodes
         from farmd.config.module.proxy_keys import with_inherited_keys
@@ -79,6 +80,7 @@ def parse(
             raise ConfigError(problems)
         has_filter = file.farm.delivery is not Delivery.EXTERNAL
         modules = with_inherited_keys(modules, behind_proxies(with_nodes(file, modules)), has_filter=has_filter)
+        modules = with_cluster_backup(modules, file.farm.backed_up_elsewhere)
         merge = Merge(file, modules)
         errors = validation_errors(merge.file, host_name, [module.name for module in modules if module.has_one_owner])
         if problems := (*merge.problems(errors), *pair_problems(file, modules)):

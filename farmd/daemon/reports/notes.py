@@ -7,6 +7,7 @@ from farmd.base.findings.catalogue.notes import NO_BACKUP, NOBODY_TOLD
 from farmd.base.findings.finding import Finding
 from farmd.base.phrases import some_of
 from farmd.config.farm.values import FarmConfig
+from farmd.config.module.cluster_backup import backup_module
 from farmd.config.module.values import ModuleConfig
 from farmd.daemon.runtime.controller import Controller, ControllerStatus
 from farmd.host import root_mail
@@ -34,13 +35,15 @@ class StatusNotes(Controller):
 
 def backup_notes(config: FarmConfig) -> list[Finding]:
     """Return the note that names the modules whose mirror or uploads have no backup, if there are any."""
+    if backup_module(config.modules):
+        return []
     mirrored = [module.name for module in config.modules if _lacks_backup(module)]
     backups = [module.pair.backup for module in config.modules if module.pair and module.pair.backup]
     with_uploads = [] if any(backup.shared for backup in backups) else [folder.module for folder in config.uploads]
     names = sorted({*mirrored, *with_uploads}.difference(config.backed_up_elsewhere))
     if not names:
         return []
-    return [NO_BACKUP(names=some_of(names), modules=names, has_uploads=not set(names).isdisjoint(with_uploads))]
+    return [NO_BACKUP(names=some_of(names), modules=names)]
 
 
 def _lacks_backup(module: ModuleConfig) -> bool:

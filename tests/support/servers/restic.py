@@ -5,7 +5,7 @@ from tests.servers import database
 from tests.servers.database import NODES, PAIR, must
 from tests.servers.documents import recipe
 
-GUIDE = "how-to/backup-restore.md"
+GUIDE = "reference/backups.md"
 PACKAGES = ("postgresql", "restic", "openssh-server")
 EXPORT = recipe(GUIDE, "restic init").splitlines()[0]
 SSH = "Host backup.example.com\nHostName 10.77.0.13\nStrictHostKeyChecking accept-new\n"

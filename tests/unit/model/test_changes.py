@@ -12,7 +12,7 @@ ONLY_LOOK = {
 }
 ONLY_WRITE_A_FILE_FOR_THE_USER = {
     *("import keepalived", "module new", "module package", "module convert", "debug support"),
-    *("cluster export", "cluster backup", "cluster keygen", "mirror keygen"),
+    *("cluster export", "cluster keygen", "mirror keygen"),
 }
 RUN_THE_USERS_OWN_COMMAND = {"module run"}
 

@@ -6,8 +6,7 @@ from farmd.base.findings.finding import warning
 NO_BACKUP = warning(
     "no-backup",
     "the data of {names} have no backup",
-    "Add [backup] to a mirror's module{has_uploads:?, for uploads with shared = true}, or name them in "
-    "`backed_up_elsewhere` in farm.toml",
+    "Run `farmctl cluster backup --to REPOSITORY`, or name them in `backed_up_elsewhere` in farm.toml",
     runbook="backup-restore",
 )
 NOBODY_TOLD = warning(

@@ -10,8 +10,9 @@ _MORE_ROOM = "Make room there, or name a folder on a larger disk as `restore_in`
 NO_BACKUP_COMMAND = refusal(
     "no-backup-command",
     "module {module}",
-    "it has no [backup] table",
-    "Add one with `farmctl module edit {module}`. Only a module of mode mirror can have it",
+    "it has no backup",
+    "Run `farmctl cluster backup --to REPOSITORY`, or give it a [backup] table. Only a module of mode mirror has data "
+    "of its own to back up",
     runbook="backup-restore",
 )
 NO_RESTORE_COMMAND = NO_BACKUP_COMMAND.variant(

@@ -135,7 +135,7 @@ NOT_A_BACKUP = refusal(
     "not-a-backup",
     "{path}",
     "it is not a backup of a cluster ({cause})",
-    "Name a file that `farmctl cluster backup` wrote",
+    "Name a file that `farmctl cluster backup FILE` wrote",
     raises=BadRequest,
 )
 PACKAGE_UNREADABLE = NOT_A_PACKAGE.variant(

@@ -154,7 +154,7 @@ def plan_folder(cluster: Clients, now: InForce, order: FolderOrder) -> ChangePla
         survey, removals = _examine_removals(cluster, now, order)
         removal_steps, risks = survey.plan(removals)
         steps += removal_steps
-    if restored := [*(first.restore.module for first in order.restores), *order.later_restores]:
+    if restored := [*(first.subject for first in order.restores), *order.later_restores]:
         steps.append(PlanStep("restore", f"Restore {listed(restored)} from the newest backup"))
         risks.append(Risk("restored", f"The data of {listed(restored)} are set aside for the newest backup"))
     basis = f"revision {now.revision}: {' '.join((*order.changes, *order.removes, *restored))}"
@@ -299,9 +299,12 @@ def _modules_to_remove(now: InForce, order: FolderOrder) -> list[ModuleConfig]:
 
 
 def _lacking_data(now: InForce, order: FolderOrder, parts: Collection[str]) -> list[rebuild.FirstRestore]:
-    """Return the restores of `order` whose modules are among `parts`, and have no mirror in the files `now`."""
+    """Return the restores of `order` whose modules are among `parts`, and have no mirror in the files `now`.
+
+    Those of single folders always count: `farmctl cluster restore` orders only the ones that are new.
+    """
     new = set(parts) - {module.name for module in now.config.modules if module.pair}
-    return [first for first in order.restores if first.restore.module in new]
+    return [first for first in order.restores if first.restore.module in new or not first.standby]
 
 
 def _parts_that_fit(cluster: Clients, now: InForce, order: FolderOrder, parts: Sequence[str]) -> Sequence[str]:

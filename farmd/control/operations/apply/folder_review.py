@@ -20,6 +20,7 @@ from farmd.base.findings.catalogue.cluster_folder import (
 from farmd.base.findings.catalogue.restoring import NOTHING_TO_RESTORE, RESTORE_NOT_CONFIRMABLE
 from farmd.base.net.codec import to_json
 from farmd.base.phrases import listed
+from farmd.config.module.cluster_backup import with_built_in_backups
 from farmd.config.module.declared_data import is_disposable
 from farmd.config.module.values import ModuleConfig, PairConfig
 from farmd.control.operations import follower
@@ -53,6 +54,7 @@ class FolderRequest:
     confirm_s: int = 0
     alone: bool = False
     restores: bool = False
+    saved: rebuild.SavedData | None = None
 
     def run(self, farm_toml: Path) -> Steps[ChangePlan | None]:
         """Check the folder on all nodes, show the difference, begin its operation, and follow that.
@@ -62,8 +64,15 @@ class FolderRequest:
         now = apply_folder.read_in_force(self.cluster, farm_toml)
         with tempfile.TemporaryDirectory(prefix="farmctl-") as staging:
             staged = stage_folder(self.folder, now, Path(staging), self._plan, prunes=self.prunes)
+            if self.saved:
+                modules = with_built_in_backups(staged.config.modules, self.saved.mirrors)
+                staged.config = replace(staged.config, modules=modules)
             order = self._order(now, staged)
             order, unconfirmed = (yield from self._with_restores(now, staged, order)) if self.restores else (order, [])
+            if self.saved:  # Its folders are restored on the first node, whichever node a second run is begun on.
+                firsts = (*order.restores, *self.saved.folders)
+                restores = tuple(replace(first, job=replace(first.job, may_be_empty=True)) for first in firsts)
+                order = replace(order, restores=restores, publisher=staged.config.nodes[0].name)
             notes = [f"{name} goes back to its newest backup, and its data are set aside" for name in unconfirmed]
             if difference := "\n\n".join(filter(None, [self._check(now, staged, order), *notes])):
                 yield from warnings_of("files", staged.remarks)
@@ -127,13 +136,15 @@ class FolderRequest:
             raise RESTORE_NOT_CONFIRMABLE.error()
         for module, pair in mirrors:
             if module.name in order.first_primaries and not pair.backup:
-                text = f"{module.name} has no [backup] table, so it begins with the data that {pair.nodes[0]} has now"
+                text = f"{module.name} has no backup, so it begins with the data that {pair.nodes[0]} has now"
                 yield Progress("restore", text, kind="warning")
         known, publisher = [shared.path for shared in now.config.shared], self.cluster.on(order.publisher)
         unpublished = apply_folder.unpublished_paths(publisher, known, apply_folder.ANSWER_S)
         unpublished += [shared.path for shared in staged.config.shared if shared.path not in known]
         in_use = {folder.path for folder in now.config.uploads}
         new_uploads = [str(folder.path) for folder in staged.config.uploads if folder.path not in in_use]
+        if self.saved:
+            unpublished, new_uploads = [], []
         restores = rebuild.plan_restores(staged.config, order.first_primaries, unpublished, new_uploads)
         older = [module for module, _ in mirrors if module.name not in (*order.first_primaries, *staged.lacking)]
         return replace(order, restores=tuple(restores)), rebuild.unconfirmed_mirrors(self.cluster, older)

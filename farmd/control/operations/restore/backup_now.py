@@ -7,7 +7,7 @@ from farmd.base.envelope import envelope
 from farmd.base.findings.catalogue import restoring
 from farmd.config.module.values import ModuleConfig
 from farmd.control.operations.clients import Clients
-from farmd.control.operations.progress import Progress, Steps, wait
+from farmd.control.operations.progress import Progress, Steps, retry, wait
 from farmd.control.operations.restore.pair import pair_states
 from farmd.control.operations.restore.tasks import ANSWER_S
 from farmd.model.answers import BackupData
@@ -15,14 +15,22 @@ from farmd.model.answers import BackupData
 _POLL_S = 0.5
 
 
-def back_up_now(cluster: Clients, module: ModuleConfig) -> Steps[None]:
-    """Make a backup of `module` with the data of this moment or later. Raises FarmError if none is made."""
+def back_up_now(cluster: Clients, module: ModuleConfig, *, ready_within_s: float = 0.0) -> Steps[None]:
+    """Make a backup of `module` with the data of this moment or later. Raises FarmError if none is made.
+
+    Its nodes get `ready_within_s` to take the order, as they need after a change of the configuration.
+    """
     name = module.name
     if module.pair is None or module.pair.backup is None:
         raise restoring.NO_BACKUP_COMMAND.error(module=name)
-    maker = _maker(cluster, name, module.pair.nodes)
+    nodes = module.pair.nodes
+
+    def ask() -> tuple[str, BackupData]:
+        maker = _maker(cluster, name, nodes)
+        return maker, cluster.patient(ANSWER_S).on(maker).client().back_up(name).data
+
+    maker, asked = retry(ask, ready_within_s, lambda _: True, _POLL_S)
     client = cluster.patient(ANSWER_S).on(maker).client()
-    asked: BackupData = client.back_up(name).data
     backup = asked
     yield Progress("backup", f"{maker} clones its replica of {name}, and runs the backup command", maker)
 

@@ -22,12 +22,16 @@ from farmd.base.findings.finding import reworded
 from farmd.base.phrases import duration, in_bytes
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.config.farm import reader
+from farmd.config.module.cluster_backup import has_built_in_backup
 from farmd.config.module.values import ModuleConfig
+from farmd.control.operations.backup import history
+from farmd.control.operations.backup.tasks import find_backup
 from farmd.control.operations.clients import Clients
 from farmd.control.operations.databases.logins import admit_applications
 from farmd.control.operations.module_changes.module_condition import condition, start_failure
 from farmd.control.operations.planning import is_busy, member_status
 from farmd.control.operations.progress import Progress, Steps, wait
+from farmd.control.operations.progress import run as run_steps
 from farmd.control.operations.recover.commands import has_ended
 from farmd.control.operations.restore.pair import (
     PairNodeState,
@@ -112,18 +116,36 @@ def _primary_in(states: dict[str, PairNodeState], module: str) -> str:
 
 
 def _plan(cluster: Clients, order: RestoreOrder) -> ChangePlan:
-    name, (_, nodes) = order.module, _restorable_module(order)
+    name, (module, nodes) = order.module, _restorable_module(order)
+    states = pair_states(cluster, name, nodes)
     if not is_busy(member_status(cluster)):
-        _primary_in(pair_states(cluster, name, nodes), name)
+        _primary_in(states, name)
     backup = f"the backup {order.backup}" if order.backup else "the newest backup"
+    dated, releases, details, basis = backup, "", "", ""
+    if has_built_in_backup(module):
+        node = max(states or nodes, key=lambda node: node in states and states[node].is_primary)
+        found = run_steps(find_backup(cluster, node, name, order.backup))
+        dated, releases = history.age_text(found.snapshot), history.releases_text(found.snapshot)
+        details, basis = history.listing(found.snapshots), found.snapshot.ident
+    elif not order.backup:
+        dated += _recorded_age(states)
     steps = (
         PlanStep("fetch", f"The primary fetches {backup}, while {name} serves"),
         *(PlanStep("hold", f"{name} stops on {node}", node) for node in sorted(nodes)),
         PlanStep("exchange", "The primary sets the present data aside, and puts the backup in their place"),
         PlanStep("start", f"{name} starts. If it does not, the present data come back"),
     )
-    risk = Risk("restored", f"{name} stops for a while, and goes back to {backup}. Its present data are set aside")
-    return ChangePlan(f"Restore {name} from {backup}", steps, (risk,))
+    sentences = (f"{name} stops for a while, and goes back to {dated}", releases, "Its present data are set aside")
+    risk = Risk("restored", ". ".join(filter(None, sentences)))
+    return ChangePlan(f"Restore {name} from {backup}", steps, (risk,), details, basis)
+
+
+def _recorded_age(states: dict[str, PairNodeState]) -> str:
+    """Return a clause on the last good backup that the module's nodes know of; "" if they know of none."""
+    for node_state in states.values():
+        if (backup := node_state.module.get("backup")) and backup["at"]:
+            return f", which as far as farmd knows is {duration(max(1, backup['age_seconds']))} old"
+    return ""
 
 
 def restore_module(run: RestoreRun) -> Steps[None]:

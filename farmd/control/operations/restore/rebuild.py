@@ -32,13 +32,27 @@ from farmd.model.restore import RestoreJob, RestoreOutcome, RestoreTask
 
 @dataclass(frozen=True, slots=True)
 class FirstRestore:
-    """The restore with which a new mirror begins, on its first primary."""
+    """The restore with which a new mirror begins, on its first primary. Or that of one folder, which has no standby."""
 
     restore: NodeRestore
     job: RestoreJob
-    standby: str
+    standby: str = ""
     translated_owners: tuple[str, ...] = ()
     """The users and groups in the module's `user_ids` and `group_ids`, each as NAME:ID for every id that is listed."""
+
+    @property
+    def subject(self) -> str:
+        """The module or the folder that is restored."""
+        return self.restore.module if self.standby else self.job.shared_paths[0]
+
+
+@dataclass(frozen=True, slots=True)
+class SavedData:
+    """What the cluster's repository has for a folder that `farmctl cluster restore` applies."""
+
+    mirrors: tuple[str, ...]
+    """The modules with a built-in backup."""
+    folders: tuple[FirstRestore, ...]
 
 
 def plan_restores(
@@ -85,11 +99,12 @@ def fetch_backups(cluster: Clients, restores: Sequence[FirstRestore]) -> Steps[N
     try:
         for first in restores:
             restore = first.restore
-            text = f"{restore.node} fetches the newest backup of {restore.module}"
+            text = f"{restore.node} fetches the newest backup of {first.subject}"
             yield Progress("fetch", text, restore.node, within_s=restore.task_s)
             fetched = yield from run_task(cluster, restore, RestoreTask.FETCH, first.job)
             yield Progress("fetched", f"{restore.node} has fetched {in_bytes(fetched.size_bytes)}", restore.node)
-            yield from _warn_of_lacks(cluster, first, fetched)
+            if first.standby:
+                yield from _warn_of_lacks(cluster, first, fetched)
     except (FarmError, KeyboardInterrupt):
         yield from _take_back(cluster, restores)
         raise
@@ -104,8 +119,9 @@ def with_data_in_place(
     """
     is_committing = False
     try:
-        for restore in (first.restore for first in restores):
-            text = f"{restore.node} sets aside what it has of {restore.module}, and puts the backup in its place"
+        for first in restores:
+            restore = first.restore
+            text = f"{restore.node} sets aside what it has of {first.subject}, and puts the backup in its place"
             yield Progress("exchange", text, restore.node, within_s=restore.task_s)
             yield from run_task(cluster, restore, RestoreTask.REPLACE)
         _hold_new_modules(cluster, nodes, restores)
@@ -172,7 +188,9 @@ def finish(cluster: Clients, restores: Sequence[FirstRestore]) -> Steps[None]:
     """Let the backups of the modules in `restores` begin, and wait until their standbys have the data."""
     for first in restores:
         restore = first.restore
-        if outcome := finished_outcome(cluster, restore, RestoreTask.REPLACE):
+        if not first.standby:
+            yield from clean_up(cluster, restore)
+        elif outcome := finished_outcome(cluster, restore, RestoreTask.REPLACE):
             allow_backups(cluster, restore.module, restore.node)
             yield from clean_up(cluster, restore)
             text = f"{restore.module} is restored. {set_aside_text(restore.node, outcome.set_aside_in)}"

@@ -6,7 +6,8 @@ backup, makes one itself if the standby does not, and goes on with the schedule 
 
 A mirror that has a backup command from its first moment may be a rebuilt one, with an empty database and the old
 repository. So its backups are *held* until a person confirms the data. A new standby of an old mirror begins the same
-way, and then takes the primary's record.
+way, and then takes the primary's record. The built-in backup is never held: a cluster gets it only with a repository
+that has no other cluster's backups, or when its restore is complete.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ from farmd.base.net.codec import from_json, to_json
 from farmd.base.phrases import duration
 from farmd.client import module_path
 from farmd.config.mirror.reader import FILE as MIRROR_FILE
+from farmd.config.module.cluster_backup import built_in_backup
 from farmd.config.module.values import BackupSettings
 from farmd.daemon.mirrors.manager import RESTORING
 from farmd.daemon.runtime.peers import ClusterNodes
@@ -82,7 +84,7 @@ class ModuleBackups:
         self._command = hashlib.sha256(settings.command.encode()).hexdigest()[:16]
         self._restoring = folder / RESTORING
         self._hold_mark = StateFile(hold_mark, False)
-        is_new = not (folder / MIRROR_FILE).exists()
+        is_new = not (folder / MIRROR_FILE).exists() and settings != built_in_backup(module)
         if is_new:
             with suppress(OSError):
                 hold_mark.parent.mkdir(parents=True, exist_ok=True)

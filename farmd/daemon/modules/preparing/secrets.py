@@ -30,6 +30,7 @@ from farmd.base.findings.finding import Finding
 from farmd.config.app.value_types import is_app_name
 from farmd.config.env_file import render_for_systemd
 from farmd.config.farm.values import FarmConfig
+from farmd.config.module.cluster_backup import SECRETS_OWNER
 from farmd.control.access import application_secrets
 from farmd.control.access.application_secrets import FILE, changed_entries, check_changes, removal_of, values_of
 from farmd.daemon.policy.eligibility import MET, Condition, unknown, unmet
@@ -272,7 +273,7 @@ class ApplicationSecrets(Controller):
         """
         secrets = self._list.entries
         texts = {}
-        for name in {*self._applications, *(secret.application for secret in secrets.values())}:
+        for name in {*self._applications, *(secret.application for secret in secrets.values())} - {SECRETS_OWNER}:
             values = values_of(secrets, name, in_use.changes if name == in_use.application else None)
             if values or name in self._applications:
                 texts[name] = render_for_systemd(values)
@@ -373,7 +374,7 @@ class ApplicationSecrets(Controller):
         """Return the names of an application's secrets, and whether this node's processes have other values."""
         if not self._list.is_stored:
             await self._catch_up()
-        self._require_list(application)
+        self._require_list(None if application == SECRETS_OWNER else application)
         names = sorted(name for name in values_of(self._list.entries, application) if not name.startswith(LOGIN_PREFIX))
         is_outdated = application in self._in_use.outdated
         return {"names": names, "is_deployed": application in self._applications, "is_outdated": is_outdated}
@@ -426,7 +427,7 @@ class ApplicationSecrets(Controller):
 
     async def _commit(self, application: str, body: SecretsBody) -> Operation:
         """Change an application's secrets on all nodes. Each node restarts the processes that have other values."""
-        self._require_list(application)
+        self._require_list(None if application == SECRETS_OWNER else application)
         changes = check_changes(self._list.entries, application, body.values)
         await self._list.publish(changed_entries(self._list.entries, application, changes, time.time_ns()))
         text = f"the secrets of {application} have changed: {', '.join(sorted(changes)) or 'none'}"

@@ -12,7 +12,7 @@ from farmd.interfaces.cli.operation import AbortOption, AttachOption, ResumeOpti
 from farmd.interfaces.cli.options import ConfigOption
 from farmd.interfaces.cli.session import Session, verb
 
-MirrorModuleArgument = Annotated[str, typer.Argument(metavar="MODULE", help="A module with a [backup] table")]
+MirrorModuleArgument = Annotated[str, typer.Argument(metavar="MODULE", help="A module of mode mirror")]
 
 
 @verb()
@@ -33,7 +33,7 @@ def restore(
     session: Session,
     module: MirrorModuleArgument,
     chosen: Annotated[
-        str, typer.Argument(metavar="[BACKUP]", help="Its name or ID in your backup program  [default: the newest]")
+        str, typer.Argument(metavar="[BACKUP]", help="Its ID, as the plan lists it  [default: the newest]")
     ] = "",
     attach: AttachOption = False,
     resume: ResumeOption = False,

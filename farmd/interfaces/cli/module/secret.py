@@ -59,7 +59,7 @@ def secret(
     listed = client.secrets(application)  # A mistake shows before the prompt.
     changes: dict[str, str | None]
     if env_file is not None:
-        changes = dict(_read_env_file(env_file, application))
+        changes = dict(read_env_file(env_file, application))
     elif name is not None:
         if not VARIABLE_NAME.fullmatch(name):
             raise catalogue.NOT_A_SECRET_NAME.error()
@@ -80,7 +80,7 @@ def secret(
     session.follow(follower.start(session, "secret", order))
 
 
-def _read_env_file(path: Path, application: str) -> dict[str, str]:
+def read_env_file(path: Path, application: str) -> dict[str, str]:
     """Return the variables of the env file `path`, or of stdin for `-`. Raises FarmError if it has none."""
     if str(path) == "-":
         data, path = _read_stdin(application), Path("standard input")
