@@ -33,7 +33,8 @@ _DATABASES = (
     "servers/new_disk servers/ordinary_services servers/postgresql_layouts servers/ready_mirrors "
     "servers/recover servers/restored servers/shutdown servers/standby_drill servers/two_mirrors servers/run_out "
     "servers/backups servers/file_users servers/total_loss servers/updates servers/wrong_settings servers/libvirt "
-    "servers/spare* servers/data_at_risk servers/durable_databases servers/giving_back servers/configuration_guards"
+    "servers/spare* servers/data_at_risk servers/durable_databases servers/giving_back servers/configuration_guards "
+    "servers/cluster_backup"
 )
 _SHARED_PATHS = (
     "lab/deploy lab/sync servers/application* servers/caddy servers/deployments servers/sync servers/wordpress "
@@ -140,6 +141,7 @@ SUBJECTS = {
     "docs": (
         "lab/api_pages metrics/promtool servers/bgp servers/caddy servers/fronted servers/major_upgrade "
         "servers/manual servers/ready_mirrors servers/sync servers/updates servers/wordpress servers/backups "
+        "servers/cluster_backup "
         "servers/total_loss servers/applications servers/upload_wordpress servers/containers servers/refusing "
         "servers/proxy servers/host_names servers/own_certificates servers/patch"
     ),
