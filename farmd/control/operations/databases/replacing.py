@@ -30,7 +30,7 @@ from farmd.control.operations.module_changes.module_change import nodes_of
 from farmd.control.operations.module_changes.module_condition import condition
 from farmd.control.operations.module_changes.module_remove import StoppedModules, start_again
 from farmd.control.operations.progress import Progress, Steps, done, uninterrupted, wait
-from farmd.control.operations.restore.module import module_named
+from farmd.control.operations.restore.module import BackupInWords, describe_backup, module_named
 from farmd.control.operations.restore.tasks import NodeRestore, clean_up, job_of, run_task
 from farmd.control.operations.runner import OperationKind, Run
 from farmd.model.answers import ModuleData
@@ -131,23 +131,28 @@ class _Databases:
 def _plan(cluster: Clients, order: ReplacingOrder) -> ChangePlan:
     name, target = order.application, _Databases.of(cluster, order)
     names, module = listed(target.names), target.server.module
-    source, details, basis = f"the dump {order.dump}", "", ""
+    source = BackupInWords(f"the dump {order.dump}", f"the dump {order.dump}")
     if not order.dump:
-        source = f"the backup {order.backup}" if order.backup else "the newest backup"
-        job_of(module_named(order.farm_toml, module), order.backup)
+        job_of(config := module_named(order.farm_toml, module), order.backup)
+        source = describe_backup(cluster, config, order.backup, name)
     elif not any(member["self"] for member in nodes_of(cluster)):
         raise findings.DUMP_NEEDS_NODE.error(me=cluster.client().status().node)
     steps = [
-        PlanStep("load", f"Load {source} into {module}, beside {names}. {name} serves meanwhile"),
+        PlanStep("load", f"Load {source.name} into {module}, beside {names}. {name} serves meanwhile"),
         PlanStep("stop", f"{name} stops on all nodes"),
         PlanStep("exchange", f"Set {names} aside, and put the new data in its place. No other database changes"),
         *[PlanStep("migrate", "Run the live release's `migrate`")] * target.migrates,
         PlanStep("start", f"{name} starts. If it does not, the present data come back"),
     ]
-    risks = [Risk("data-replaced", f"{name} stops for a moment, and gets {source}. Its present data are set aside")]
+    sentences = (
+        f"{name} stops for a moment, and gets {source.dated}",
+        source.releases,
+        "Its present data are set aside",
+    )
+    risks = [Risk("data-replaced", ". ".join(filter(None, sentences)))]
     if away := [member["name"] for member in nodes_of(cluster) if member["state"] in SILENT]:
         risks.append(Risk("node-away", f"The cluster cannot reach {listed(away)}", Needs.NOTHING))
-    return ChangePlan(f"Replace the database of {name}", tuple(steps), tuple(risks), details, basis)
+    return ChangePlan(f"Replace the database of {name}", tuple(steps), tuple(risks), source.listing, source.ident)
 
 
 def _replace_data(run: ReplacingRun) -> Steps[None]:

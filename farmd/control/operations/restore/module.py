@@ -117,27 +117,47 @@ def _primary_in(states: dict[str, PairNodeState], module: str) -> str:
 
 def _plan(cluster: Clients, order: RestoreOrder) -> ChangePlan:
     name, (module, nodes) = order.module, _restorable_module(order)
-    states = pair_states(cluster, name, nodes)
     if not is_busy(member_status(cluster)):
-        _primary_in(states, name)
-    backup = f"the backup {order.backup}" if order.backup else "the newest backup"
-    dated, releases, details, basis = backup, "", "", ""
-    if has_built_in_backup(module):
-        node = max(states or nodes, key=lambda node: node in states and states[node].is_primary)
-        found = run_steps(find_backup(cluster, node, name, order.backup))
-        dated, releases = history.age_text(found.snapshot), history.releases_text(found.snapshot)
-        details, basis = history.listing(found.snapshots), found.snapshot.ident
-    elif not order.backup:
-        dated += _recorded_age(states)
+        _primary_in(pair_states(cluster, name, nodes), name)
+    chosen = describe_backup(cluster, module, order.backup)
+    backup = chosen.name
     steps = (
         PlanStep("fetch", f"The primary fetches {backup}, while {name} serves"),
         *(PlanStep("hold", f"{name} stops on {node}", node) for node in sorted(nodes)),
         PlanStep("exchange", "The primary sets the present data aside, and puts the backup in their place"),
         PlanStep("start", f"{name} starts. If it does not, the present data come back"),
     )
-    sentences = (f"{name} stops for a while, and goes back to {dated}", releases, "Its present data are set aside")
+    sentences = (
+        f"{name} stops for a while, and goes back to {chosen.dated}",
+        chosen.releases,
+        "Its present data are set aside",
+    )
     risk = Risk("restored", ". ".join(filter(None, sentences)))
-    return ChangePlan(f"Restore {name} from {backup}", steps, (risk,), details, basis)
+    return ChangePlan(f"Restore {name} from {backup}", steps, (risk,), chosen.listing, chosen.ident)
+
+
+@dataclass(frozen=True, slots=True)
+class BackupInWords:
+    """What a plan can say of a backup. Of one by a module's own command, farmd knows at most the age."""
+
+    name: str
+    dated: str
+    releases: str = ""
+    listing: str = ""
+    ident: str = ""
+
+
+def describe_backup(cluster: Clients, module: ModuleConfig, backup: str, application: str = "") -> BackupInWords:
+    """Describe the `backup` of `module`, or its newest, with the release of `application` or of all."""
+    assert module.pair is not None
+    states = pair_states(cluster, module.name, module.pair.nodes)
+    name = f"the backup {backup}" if backup else "the newest backup"
+    if not has_built_in_backup(module):
+        return BackupInWords(name, name if backup else name + _recorded_age(states))
+    node = max(states or module.pair.nodes, key=lambda node: node in states and states[node].is_primary)
+    found = run_steps(find_backup(cluster, node, module.name, backup))
+    releases, listing = history.releases_text(found.snapshot, application), history.listing(found.snapshots)
+    return BackupInWords(name, history.age_text(found.snapshot), releases, listing, found.snapshot.ident)
 
 
 def _recorded_age(states: dict[str, PairNodeState]) -> str:

@@ -31,9 +31,12 @@ def backup(session: Session, module: MirrorModuleArgument, config: ConfigOption 
 @verb()
 def restore(
     session: Session,
-    module: MirrorModuleArgument,
+    module: Annotated[str, typer.Argument(metavar="MODULE", help="A module of mode mirror, or an application")],
     chosen: Annotated[
         str, typer.Argument(metavar="[BACKUP]", help="Its ID, as the plan lists it  [default: the newest]")
+    ] = "",
+    database: Annotated[
+        str, typer.Option("--database", metavar="NAME", help="An application's SQL product, or an entry of `more`")
     ] = "",
     attach: AttachOption = False,
     resume: ResumeOption = False,
@@ -44,10 +47,18 @@ def restore(
 
     The primary fetches the backup while the module serves. Then the module stops, its present data are set aside, and
     it starts with those of the backup. If it does not, the present data come back.
+
+    Of an application, only its own SQL databases go back. Its Redis is a module of its own.
     """
     from farmd.control.operations import follower
+    from farmd.control.operations.databases.replacing import ReplacingOrder
     from farmd.control.operations.restore.module import RestoreOrder
+    from farmd.modules.apps.translation import module_values
 
-    if steered(session, "restore", attach, resume, abort, subject=module):
-        return
-    session.follow(follower.start(session, "restore", RestoreOrder(module, config.absolute(), chosen)))
+    values = module_values(session.client().configuration().data["modules"].get(module, ""))
+    order: RestoreOrder | ReplacingOrder
+    kind, order = "restore", RestoreOrder(module, config.absolute(), chosen)
+    if database or ("database" in values and values.get("mode") != "mirror"):
+        kind, order = "restore-database", ReplacingOrder(module, "", database, chosen, config.absolute())
+    if not steered(session, kind, attach, resume, abort, subject=module):
+        session.follow(follower.start(session, kind, order))
