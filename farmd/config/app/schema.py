@@ -75,7 +75,7 @@ class TimerTable(Table):
 
 
 class DatabasesTable(Table):
-    """`[databases.NAME]`: the longer form of `databases`. NAME is `postgresql`, `mariadb` or `redis`."""
+    """`[databases.NAME]`: the longer form of `databases`."""
 
     extensions: Annotated[list[ExtensionName], Field(max_length=MAX_ENTRIES)] = Field(default=[])
     """PostgreSQL's extensions in each database, such as `["postgis"]`. Name their packages in `packages`."""
@@ -106,7 +106,8 @@ class AppFile(Table):
     packages: Annotated[list[PackageName], Field(max_length=MAX_PACKAGES)] = Field(default=[])
     """The distribution's packages that [every node installs](applications.md#packages), such as `["python3-venv"]`."""
     databases: Annotated[dict[str, DatabasesTable], ByProduct] = Field(default={})
-    """The [databases that farmd provides](../how-to/application-database.md), such as `["postgresql", "redis"]`."""
+    """The [databases that farmd provides](../how-to/application-database.md). NAME is `postgresql`, `mariadb` or
+    `redis`. Without any of these keys, write `databases = ["postgresql", "redis"]` above the first table."""
     random_secrets: Annotated[list[str], Field(max_length=MAX_ENTRIES)] = Field(default=[])
     """Secrets that get a random value unless they have one, such as `["SECRET_KEY"]`."""
     health: HealthPage = "/"
