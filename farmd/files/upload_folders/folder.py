@@ -189,7 +189,8 @@ def _give_to_owner(top: int, settings: AgentSettings) -> None:
         account = pwd.getpwnam(settings.user)
     except KeyError:
         raise Halted(AgentState.MISSING) from None
-    if (present := os.fstat(top)).st_uid != account.pw_uid:
+    present = os.fstat(top)
+    if (present.st_uid, present.st_gid) != (account.pw_uid, account.pw_gid):  # Either number may fit by chance.
         change_owners(top, {present.st_uid: account.pw_uid}, {present.st_gid: account.pw_gid})
 
 
