@@ -136,7 +136,7 @@ def test_one_command_backs_everything_up(old):
     assert ("/settings.py" in release, "/media" in release) == (True, False)  # Each node makes that link.
     assert "have no backup" not in succeeds(old, "farmctl status --wait 120")
     for node in NODES:
-        search = "grep -rlsF h0rse /etc/farmd /var/lib/farmd /run/farmd; journalctl | grep h0rse; true"
+        search = "grep -rlsF h0rse /etc/farmd /var/lib/farmd /run/farmd || true; journalctl | grep h0rse || true"
         assert sh(old.lab, node, search).split() == ["/var/lib/farmd/secrets.json"]
 
 
@@ -229,7 +229,7 @@ def test_the_daily_job_waits_for_a_lock_and_its_failure_is_told(new):
     sh(new.lab, "node3", f"mv {REPOSITORY} /srv/away")
     succeeds(new, reschedule.format("*:*:0/20"))
     Farm(new.lab).wait(
-        "it is told", lambda: "timer-failed" in sh(new.lab, "node1", "farmctl --json status; true"), seconds=180
+        "it is told", lambda: "timer-failed" in sh(new.lab, "node1", "farmctl --json status || true"), seconds=180
     )
     succeeds(new, reschedule.format("03:00"))
     sh(new.lab, "node3", f"mv /srv/away {REPOSITORY}")

@@ -102,3 +102,11 @@ RELEASES_NOT_RESTORED = refusal(
     runbook=_REBUILD,
     raises=FarmError,
 )
+UPLOADS_NOT_SPREAD = refusal(
+    "uploads-not-spread",
+    "the restore",
+    "{names} has not caught up, and the cluster makes no backup yet",
+    "`farmctl status` says how far the uploads are, or what holds them up. Then run this command again",
+    runbook=_REBUILD,
+    raises=FarmError,
+)

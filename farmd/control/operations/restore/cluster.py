@@ -47,7 +47,7 @@ from farmd.control.operations.compose import deploy as stack_deploy
 from farmd.control.operations.databases.logins import admit_applications
 from farmd.control.operations.operator import Operator
 from farmd.control.operations.packages import install_packages, lacking_packages, package_risks, package_steps
-from farmd.control.operations.progress import Progress, Steps, done, slow_call
+from farmd.control.operations.progress import Progress, Steps, done, slow_call, wait
 from farmd.control.operations.restore.rebuild import FirstRestore, SavedData
 from farmd.control.operations.restore.tasks import NodeRestore
 from farmd.control.revisions import folder as cluster_files
@@ -59,6 +59,7 @@ from farmd.model.rolling import APP_CHECK_S, ReleaseOrder
 
 _RESTORING = "RESTORED_SNAPSHOT"
 """Stands among restic's variables until the restore is complete, so that a second run goes on with the same backup."""
+_UPLOADS_S = 1800.0
 _OF_NEW_NETWORK = ("name", "delivery", "gateway")
 """The keys of `[farm]` that stay as `farmctl init` has written them."""
 
@@ -110,13 +111,16 @@ def restore_cluster(
         data = SavedData(tuple(backup.mirrors), tuple(_folder_restores(config, backup.saved)))
         has_backups = bool(backup.mirrors) or any(module.pair and module.pair.backup for module in backup.modules)
         request = FolderRequest(cluster, operator, folder, accept=("overwrite",), restores=has_backups, saved=data)
+        undeployed = {folder.release_of for folder in backup.saved.folders}
         for step in request.run(farm_toml):
-            if step.step != "difference" and not step.outcome:
+            awaits_release = step.step == "fault" and step.values["module"] in undeployed
+            if not (step.step == "difference" or step.outcome or awaits_release):
                 yield as_progress(step)
     yield from wait_for_all_nodes(cluster, cluster.client().configuration().data["revision"]["number"])
     for module in (module for module in backup.modules if module.pair):
         yield from admit_applications(cluster, module.name)  # A password may be newer or older than its database.
     yield from _deploy_releases(cluster, config, backup)
+    yield from _await_uploads(cluster)
     if not resumes_backups:
         store_variables(cluster, {})
         yield done("the cluster is restored, and makes no backup")
@@ -260,6 +264,26 @@ def _folder_restores(config: FarmConfig, saved: SavedCluster) -> Iterator[FirstR
 
 def _first_node(config: FarmConfig, folder: SavedFolder) -> str:
     return folder.nodes[0] if folder.nodes else config.nodes[0].name
+
+
+def _await_uploads(cluster: Clients) -> Steps[None]:
+    """Wait until each living node has the restored uploads. Else the next backup might take an empty copy."""
+    nodes, lagging = living_node_names(cluster), ["the upload folders"]
+
+    def are_everywhere() -> bool:
+        copies = [(node, copy) for node in nodes for copy in cluster.on(node).client().status().data.get("uploads", ())]
+        # A node that has not heard of the files yet takes its empty copy for current.
+        filled = {copy["path"] for _, copy in copies if copy["files"]}
+        lagging[:] = [
+            f"{copy['path']} on {node}"
+            for node, copy in copies
+            if copy["state"] != "current" or copy["lacking_files"] or (copy["path"] in filled and not copy["files"])
+        ]
+        return not lagging
+
+    what = "the uploads to reach all nodes"
+    if not (yield from wait(are_everywhere, _UPLOADS_S, what=what, why=lambda: f": {listed(lagging)}", every_s=1.0)):
+        raise findings.UPLOADS_NOT_SPREAD.error(names=lagging)
 
 
 def _deploy_releases(cluster: Clients, config: FarmConfig, backup: _ClusterBackup) -> Steps[None]:
