@@ -62,7 +62,8 @@ def set_up_site(cluster):
     """Type the rest of the page. The site has one upload when it is backed up."""
     lab = cluster.lab
     sh(lab, "node1", f"{_APT} git {' '.join(IN_WHEEL)}\n{make_shop(is_as_on_page=True)}")
-    type_in(lab, "node1", f"cd {SHOP}\n" + DEPLOY.replace("--agree-tos", f"--agree-tos --server {cluster.acme_url}"))
+    for command in DEPLOY.replace("--agree-tos", f"--agree-tos --server {cluster.acme_url}").splitlines():
+        type_in(lab, "node1", f"cd {SHOP}\n{command}")
     cluster.wait_certificate(SITE_NAME)
     sh(lab, "node1", f"runuser -u app-shop -- sh -c 'echo picture >{MEDIA}/first.txt'")
     for node in NODES:

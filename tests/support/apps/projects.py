@@ -29,6 +29,12 @@ printf '[console_scripts]\ngunicorn = gunicorn.app.wsgiapp:run\n' >debian-1.dist
 touch debian-1.dist-info/RECORD; python3 -m zipfile -c {SHOP}/debian-1-py3-none-any.whl *
 cd {SHOP}; printf -- '--no-index\n./debian-1-py3-none-any.whl\n' >requirements.txt
 """
+# Debian 12's Django has no backend for Redis yet, and links to a jQuery that it only recommends.
+_FOR_DEBIAN = """
+CACHES["default"]["BACKEND"] = "django.core.cache.backends.dummy.DummyCache"
+STATICFILES_FINDERS = ["django.contrib.staticfiles.finders.FileSystemFinder"]
+STATICFILES_DIRS = [BASE_DIR / "orders/static"]
+"""
 _OWN_APP = 'INSTALLED_APPS.insert(0, "orders")\n'
 _SETTINGS = f"""
 import os
@@ -59,16 +65,19 @@ def page(request):
 urlpatterns += [path(name, page) for name in ("up", "article", "order", "favicon.ico")]
 """
 _WRITES = """
-from django.core.cache import cache
+import redis
+from django.conf import settings
+
+keys = redis.Redis.from_url(settings.CACHES["default"]["LOCATION"], socket_timeout=5, health_check_interval=1)
 
 def write(request, number):
     Order.objects.get_or_create(id=number)
-    cache.set(number, True, None)
+    keys.sadd("orders", number)
     return HttpResponse()
 
 def rows(request):
-    numbers = list(Order.objects.values_list("id", flat=True))
-    return HttpResponse(" ".join(map(str, cache.get_many(numbers) if request.path == "/keys" else numbers)))
+    numbers = keys.smembers("orders") if request.path == "/keys" else Order.objects.values_list("id", flat=True)
+    return HttpResponse(" ".join(str(int(number)) for number in numbers))
 
 urlpatterns += [path("write/<int:number>", write), path("rows", rows), path("keys", rows)]
 """
@@ -143,7 +152,7 @@ def make_shop(*, is_as_on_page=False):
     else:
         app_file = re.sub(r"(?m)^(packages|databases|random_secrets) = .*\n", "", app_file).replace(WITH_UPLOADS, " }")
     files = {
-        "shop/settings.py": (_guides_file("DATABASES") if is_as_on_page else _SETTINGS) + _OWN_APP,
+        "shop/settings.py": (_guides_file("DATABASES") + _FOR_DEBIAN if is_as_on_page else _SETTINGS) + _OWN_APP,
         "shop/urls.py": _guides_file("urlpatterns") + _URLS + _WRITES if is_as_on_page else _URLS,
         "orders/models.py": _MODELS,
         "orders/management/commands/send_mail.py": _WORKER,
