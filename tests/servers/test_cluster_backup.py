@@ -23,7 +23,7 @@ from tests.support.apps.ledger import Ledger, join
 from tests.support.servers.bare import bare_servers
 from tests.support.servers.restic import REPOSITORY, let_log_in
 
-pytestmark = pytest.mark.lab
+pytestmark = [pytest.mark.lab, pytest.mark.long]
 
 PASSWORD = "c0rrect h0rse $HOME 'x'"
 BACK_UP = recipe("how-to/backup-restore.md", "cluster backup --to").strip() + " --yes"
@@ -225,7 +225,7 @@ def test_the_daily_job_waits_for_a_lock_and_its_failure_is_told(new):
     assert "Applying Policy" in journal()
     assert snapshots(new, "other")
 
-    reschedule = "sed -i 's/^schedule.*/schedule = \"{}\"/' /etc/farmd/modules/backup/module.toml; farmctl apply --yes"
+    reschedule = "sed -i 's|^schedule.*|schedule = \"{}\"|' /etc/farmd/modules/backup/module.toml; farmctl apply --yes"
     sh(new.lab, "node3", f"mv {REPOSITORY} /srv/away")
     succeeds(new, reschedule.format("*:*:0/20"))
     Farm(new.lab).wait(
