@@ -93,12 +93,13 @@ def test_an_archive_mends_it_when_it_fails_on_both_nodes_and_brings_no_data(clus
     fails = "import os; assert not os.path.exists('media/poison')"
     builds = "sed -i 's/collectstatic --noinput/&; date >media\\/built/' farm-app.toml"
     assert cluster.deploy(f'echo "{fails}" >>site_/wsgi.py; {builds}').returncode == 0
-    assert cluster.page("/media/built") is None
+    with cluster.writing():
+        assert cluster.page("/media/built") is None
     cluster.must("touch /srv/farm/notes/data/media/poison; systemctl kill farm-app-notes@web", cluster.primary())
     has_failed = ["sh", "-c", "journalctl -u farm-app-notes@web | grep AssertionError"]
     for node in pair(cluster):
         cluster.farm.wait("it fails", lambda node=node: cluster.lab.server(node).run(has_failed).stdout, seconds=120)
-    output = cluster.must(f"tar -C {PROJECT} -cf /opt/notes.tar .; farmctl deploy /opt/notes.tar")
+    output = cluster.must(f"tar -C {PROJECT} -cf - . | farmctl deploy -")
     assert ("leaves out db.sqlite3" in output, cluster.lost()) == (True, set())
     cluster.wait_healthy()
 
