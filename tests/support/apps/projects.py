@@ -165,7 +165,7 @@ def make_shop(*, is_as_on_page=False):
     }
     script = f"{_WHEEL}\ndjango-admin startproject shop .; python3 manage.py startapp orders\n"
     script += "".join(_append(path, text) for path, text in files.items())
-    no_database = "SECRET_KEY=x DATABASE_HOST=/none DATABASE_PASSWORD= PGHOST=/none PGDATABASE=x REDIS_URL=x"
+    no_database = "SECRET_KEY=x DATABASE_HOST=/none DATABASE_PASSWORD= PGHOST=/none PGDATABASE=x REDIS_URL=redis://x"
     return f"{script}\n{no_database} python3 manage.py makemigrations orders{_COMMIT}"
 
 
