@@ -4,11 +4,13 @@
 `tests/servers/test_django_site.py` goes on to the loss of all servers.
 """
 
+from itertools import pairwise
+
 import pytest
 
 from farmd.lab.plan import SITE_NAME
 from tests.servers.applications import sh
-from tests.servers.database import NODES, lose_power
+from tests.servers.database import NODES, get_power, lose_power
 from tests.support.apps.cluster import wait_all_serve
 from tests.support.apps.django_page import PASSWORD, formed_cluster, set_up_site
 from tests.support.apps.ledger import Ledger
@@ -59,3 +61,17 @@ def test_the_site_outlives_its_primary_with_all_acknowledged_writes_and_somebody
 
     assert set(writes.acknowledged) <= shop.numbers("/keys") <= shop.numbers()
     cluster.farm.wait("a mail names node1", lambda: any("node1" in mail for mail in cluster.mails), seconds=120)
+
+
+def test_it_outlives_each_other_node_too(cluster):
+    lab, shop = cluster.lab, Ledger(cluster.lab, "shop", SITE_NAME)
+
+    with shop.visitors() as writes:
+        for returning, next_lost in pairwise(NODES):
+            get_power(lab, returning)
+            lab.server(returning).wait_up()
+            cluster.wait_healthy()
+            lose_power(lab, next_lost)
+            writes.wait_for_more()
+
+    assert set(writes.acknowledged) <= shop.numbers("/keys") <= shop.numbers()

@@ -17,7 +17,7 @@ def in_lab(text: str) -> str:
     return text.replace("192.0.2.", f"{_NETWORK}.")
 
 
-def type_in(lab: Lab, host: str, commands: str, answers: str = "y\n" * 3) -> str:
+def type_in(lab: Lab, host: str, commands: str, answers: str = "y\n" * 3, within_s: float = 400) -> str:
     """Run commands as a person does: at a terminal, who types `answers`. Each command has to succeed."""
     if "TOKEN" in commands:
         commands = commands.replace("TOKEN", json.loads(sh(lab, "node1", "farmctl --json invite"))["data"]["token"])
@@ -25,7 +25,9 @@ def type_in(lab: Lab, host: str, commands: str, answers: str = "y\n" * 3) -> str
         done = lab.exec(host, ["bash", "-ec", in_lab(commands)])
     else:
         lab.server(host).path("/run/typed").write_text(f"mkdir -p {HERE}; cd {HERE}\n{in_lab(commands)}")
-        done = lab.server(host).run(["script", "-qec", "bash -e /run/typed", "/dev/null"], text=answers, timeout=400)
+        done = lab.server(host).run(
+            ["script", "-qec", "bash -e /run/typed", "/dev/null"], text=answers, timeout=within_s
+        )
     assert done.returncode == 0, f"{host}: {commands}\n{done.stdout}{done.stderr}"
     return done.stdout
 

@@ -15,7 +15,7 @@ from tests.support.apps.ledger import Ledger
 from tests.support.servers.bare import bare_servers
 from tests.support.servers.restic import REPOSITORY
 
-pytestmark = [pytest.mark.lab, pytest.mark.long]
+pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.timeout(2400)]
 
 
 def go_back_with_one_application(cluster):

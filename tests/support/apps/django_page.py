@@ -63,7 +63,7 @@ def set_up_site(cluster):
     lab = cluster.lab
     sh(lab, "node1", f"{_APT} git {' '.join(IN_WHEEL)}\n{make_shop(is_as_on_page=True)}")
     for command in DEPLOY.replace("--agree-tos", f"--agree-tos --server {cluster.acme_url}").splitlines():
-        type_in(lab, "node1", f"cd {SHOP}\n{command}")
+        type_in(lab, "node1", f"cd {SHOP}\n{command}", within_s=900)  # Three servers install on two cores.
     cluster.wait_certificate(SITE_NAME)
     sh(lab, "node1", f"runuser -u app-shop -- sh -c 'echo picture >{MEDIA}/first.txt'")
     for node in NODES:
