@@ -69,7 +69,6 @@ def test_it_outlives_each_other_node_too(cluster):
     with shop.visitors() as writes:
         for returning, next_lost in pairwise(NODES):
             get_power(lab, returning)
-            lab.server(returning).wait_up()
             cluster.wait_healthy()
             lose_power(lab, next_lost)
             writes.wait_for_more()

@@ -210,7 +210,6 @@ def test_a_power_cut_of_each_node_loses_no_acknowledged_write(lab):
             lose_power(lab, node)
             writes.wait_for_more()
             get_power(lab, node)
-            lab.server(node).wait_up()
         wait_healthy(lab, NODES)
 
     assert set(writes.acknowledged) <= shop.numbers() & shop.numbers("/keys")

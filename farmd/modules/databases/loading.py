@@ -19,8 +19,14 @@ from typing import IO, Any
 
 from farmd.base.errors import FarmError, reason
 from farmd.base.files import compression
-from farmd.base.findings.catalogue.provisions import BAD_DUMP, DUMP_NOT_LOADED
+from farmd.base.findings.catalogue.provisions import (
+    ARCHIVE_OF_DUMP_NOT_READ,
+    BACKUP_NOT_READ,
+    BAD_DUMP,
+    DUMP_NOT_LOADED,
+)
 from farmd.base.findings.catalogue.restoring import BACKUP_LACKS_DIRECTORY
+from farmd.base.findings.finding import FindingKind
 from farmd.base.phrases import in_bytes
 from farmd.base.privacy import private
 from farmd.host import systemd, tasks
@@ -60,7 +66,7 @@ def load_file(job: DatabaseJob) -> None:
 
 def load_backup(job: DatabaseJob, user: str, command: Sequence[str]) -> None:
     """Load the dump that `command` writes when it runs as `user` on the fetched backup of `job`. Raises FarmError."""
-    settings = [("User", user), ("ProtectSystem", "strict"), ("TemporaryFileSystem", "/dev/shm")]
+    settings = [("User", user), ("ProtectSystem", "strict"), ("TemporaryFileSystem", "/dev/shm:mode=1777")]
     settings += [(key, "yes") for key in ("PrivateNetwork", "PrivateTmp", "PrivateIPC", "NoNewPrivileges")]
     settings += [("BindsTo", TASK_UNIT)]
     for directory in job.directories:
@@ -69,7 +75,7 @@ def load_backup(job: DatabaseJob, user: str, command: Sequence[str]) -> None:
             raise BACKUP_LACKS_DIRECTORY.error(path=directory, has="other directories")
         settings.append(("BindPaths", f'"{copy}":"{os.path.realpath(directory)}"'))
     argv = systemd.attached(list(command), "farmd: a backup's database", "farm-backup-dump.service", settings)
-    with _output_of(argv, "the backup's server", stdin=subprocess.DEVNULL) as process:
+    with _output_of(argv, BACKUP_NOT_READ, stdin=subprocess.DEVNULL) as process:
         _load(job, process.stdout or (), lambda count: f"{in_bytes(count)} are loaded")
 
 
@@ -87,7 +93,7 @@ def _as_sql(job: DatabaseJob, stream: io.BufferedReader[Any]) -> Iterator[Iterab
     if job.database.product is not Product.POSTGRESQL:
         raise BAD_DUMP.error(cause="it is of PostgreSQL, and the application has MariaDB")
     argv = ["pg_restore", "--no-owner", "--no-acl", "--no-tablespaces", "--no-subscriptions", "--file=-"]
-    with _output_of(argv, "pg_restore", stdin=subprocess.PIPE, **_as_application(job, {})) as process:
+    with _output_of(argv, ARCHIVE_OF_DUMP_NOT_READ, stdin=subprocess.PIPE, **_as_application(job, {})) as process:
 
         def feed() -> None:
             assert process.stdin is not None
@@ -100,7 +106,7 @@ def _as_sql(job: DatabaseJob, stream: io.BufferedReader[Any]) -> Iterator[Iterab
 
 
 @contextmanager
-def _output_of(argv: Sequence[str], name: str, **options: Any) -> Iterator[subprocess.Popen[bytes]]:
+def _output_of(argv: Sequence[str], refusal: FindingKind, **options: Any) -> Iterator[subprocess.Popen[bytes]]:
     """Run `argv` for a block that reads its output. If it fails, its words are the error: they explain the block's."""
     with tempfile.TemporaryFile() as errors:
         process = subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=errors, **options)
@@ -113,7 +119,7 @@ def _output_of(argv: Sequence[str], name: str, **options: Any) -> Iterator[subpr
                 process.kill()
                 raise
         if process.wait():
-            raise BAD_DUMP.error(cause=f"{name} says: {_last_words(errors)}")
+            raise refusal.error(cause=_last_words(errors))
 
 
 def _load(job: DatabaseJob, lines: Iterable[bytes], progress: Callable[[int], str]) -> None:

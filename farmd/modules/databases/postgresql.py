@@ -22,10 +22,10 @@ _SCRAM_ROUNDS = 4096
 _REPLACE_FILE = 'umask 027; cat >"$1.new"; sync "$1.new"; mv "$1.new" "$1"; sync "$(dirname "$1")"'
 _DUMP_OF_COPY = """\
 echo 'local all all trust' >/tmp/hba
-trap '"$1/pg_ctl" -D "$2" -m immediate stop >/dev/null' EXIT
 "$1/pg_ctl" -D "$2" -w -t 86400 -l /tmp/log start -o "-c config_file=/dev/null -c ident_file=/dev/null \\
     -c hba_file=/tmp/hba -c listen_addresses= -c port=5432 -c unix_socket_directories=/tmp -c archive_mode=off \\
     -c fsync=off -c max_prepared_transactions=100" >/dev/null || { tail -n 3 /tmp/log >&2; exit 1; }
+trap '"$1/pg_ctl" -D "$2" -m immediate stop >/dev/null' EXIT
 "$1/pg_dump" -h /tmp --no-owner --no-acl --no-tablespaces --no-subscriptions "$3"
 """
 

@@ -86,10 +86,15 @@ BAD_DUMP = refusal(
     "Make it again with `pg_dump` or `mariadb-dump`, of one database. It may be compressed",
     raises=FarmError,
 )
+ARCHIVE_OF_DUMP_NOT_READ = BAD_DUMP.variant(text="pg_restore says: {cause}")
+BACKUP_NOT_READ = BAD_DUMP.variant(
+    text="the server that was started on the backup says: {cause}",
+    remedy="Choose another backup from the plan's list. Or restore the whole module of the server",
+)
 DUMP_NOT_LOADED = BAD_DUMP.variant(
     text="{product} says: {cause}",
-    remedy="The dump is loaded with the application's own rights. If it needs an extension, name that in "
-    "`extensions`, and deploy first",
+    remedy="Mend that line of the dump. If it only lacks the right to make an extension, name that in `extensions`, "
+    "and deploy first",
 )
 NEW_DATA_DO_NOT_WORK = refusal(
     "new-data-do-not-work",

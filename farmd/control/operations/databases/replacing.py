@@ -178,7 +178,7 @@ def _replace_data(run: ReplacingRun) -> Steps[None]:
     yield from _clean_up(run, target)
     yield done(
         f"{run.order.application} has the new data. Its earlier ones are the database {kept} in "
-        f"{target.server.module}; drop that when you no longer need it"
+        f"{target.server.module}. `farmctl help application-database` says how to read or drop that"
     )
 
 

@@ -240,10 +240,17 @@ class StandbyTrial(Controller):
             is_quiet = time.monotonic() >= self._settled_s and not self._does_another_run()
             if is_drill or is_quiet or self.backups.is_asked:
                 backup = await self.backups.standbys_job(at_once=self._is_asked)
-        if is_drill or (backup and self._pair.tries_standby and not self._record.impossible):
+        tries_backup = backup and self._pair.tries_standby and not self._record.impossible
+        if is_drill or (tries_backup and await self._has_release()):
             await self._request_drill(backup)
         if backup and not self._is_running:
             await self._submit_job(replace(bare_job(self._supervisor), backup=backup))
+
+    async def _has_release(self) -> bool:
+        """Return whether this standby has the primary's release. A new mirror's first backup may come before that."""
+        with suppress(FarmError, OSError):  # The drill reports that.
+            return await self._supervisor.workload.has_release((await self._take_fingerprints()).get(_RELEASE))
+        return True
 
     async def _request_primarys_backup(self) -> None:
         """Request a backup on this primary, if it has to make one."""
