@@ -33,6 +33,7 @@ from farmd.files.copying.native import PIECE_BYTES
 from farmd.host.launch import PlainProcesses
 from farmd.mirror.node.local.clone import DirectoryClone, ImageClone, check_room
 from farmd.mirror.sandbox.cause import cause_in
+from farmd.mirror.sandbox.job import BackupJob
 from farmd.modules.kinds.choosing import workload_of
 from farmd.modules.machine import ModuleState, Readiness
 from tests.raising import raises_kind, raises_variant
@@ -132,6 +133,18 @@ async def test_a_standby_is_tried_at_first_after_each_change_and_daily(tmp_path,
     assert await stage.trials_within(60) == 1
 
     assert [await stage.trials_within(hours * HOUR_S) for hours in (23, 2)] == [0, 1]
+
+
+@pytest.mark.parametrize("has_release", [False, True])
+@in_hurried_loop
+async def test_a_backup_brings_a_drill_only_once_the_standby_has_the_release(tmp_path, monkeypatch, has_release):
+    stage = TrialStage(tmp_path, monkeypatch)
+    stage.keeper.workload.has_release = AsyncMock(return_value=has_release)
+    backups = stage.trial.backups = AsyncMock(is_asked=False, conclude=Mock(return_value=0))
+    backups.standbys_job.return_value = BackupJob("true", 60)
+    await stage.trials_within(600)
+    assert stage.starts_s
+    assert ("passed" in stage.events) == has_release
 
 
 @pytest.mark.parametrize(("more", "minutes"), [("", []), ('trial_at = "03:30"\n', [31, 31 + 1440])])
