@@ -6,7 +6,8 @@ from farmd.daemon.modules.stand_down import belongs_to_module
 from farmd.modules.apps import layout as applications
 
 THE_DAEMONS_OWN = {"farmd", "farm-web", "farm-drain", "farm-cover", "farm-bind", "farm-checks", "farm-engine"}
-STOPPED_BY_THEIR_OWN_RULES = {"farm-mirror@x", "farm-mirror-removal@x", "farm-registers"}
+STOPPED_BY_THEIR_OWN_RULES = {"farm-mirror@x", "farm-mirror-removal@x", "farm-registers", "farm-backup"}
+"""`farm-backup` stops as the service of a module's timer."""
 
 
 def test_each_shipped_unit_stops_with_the_modules_unless_it_is_named_here():
