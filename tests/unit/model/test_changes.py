@@ -14,7 +14,7 @@ ONLY_WRITE_A_FILE_FOR_THE_USER = {
     *("import keepalived", "module new", "module package", "module convert", "debug support"),
     *("cluster export", "cluster keygen", "mirror keygen"),
 }
-RUN_THE_USERS_OWN_COMMAND = {"module run"}
+RUN_THE_USERS_OWN_COMMAND = {"module run", "module shell"}
 
 
 def test_each_command_is_in_the_table_or_changes_nothing():
