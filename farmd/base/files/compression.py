@@ -18,7 +18,7 @@ else:
     from backports import zstd
 
 DAMAGE = (OSError, EOFError, zlib.error, lzma.LZMAError, zstd.ZstdError)
-"""What reading a damaged stream raises."""
+"""The exceptions that the decompressors raise for a damaged or truncated file."""
 _OPENERS: dict[bytes, Callable[[IO[bytes]], Any]] = {
     rb"\x1f\x8b": gzip.open,
     rb"\xfd7zXZ\0|\x5d\0\0": lzma.open,

@@ -15,7 +15,7 @@ APPS_FOLDER = Path("/srv/farm")
 HOME = "~"
 """Stands for `$HOME` in the name of a disposable folder."""
 DATABASE_PLACES = ("url", "host", "port", "name", "user", "password")
-"""What a value in a database's `variables` may have in braces."""
+"""The placeholders, such as `{host}`, that a value in a database's `variables` may contain."""
 STOP_TIMEOUT_S = 60.0
 HEALTH_TIMEOUT_S = 30.0
 TIMER_TIMEOUT_S = 3600.0
@@ -101,7 +101,7 @@ class AppConfig:
     data: str = ""
     """The folder or SQLite file, relative to the release, because of which it runs on one node at a time."""
     mirrored: tuple[str, ...] = ()
-    """What the release has links to the mirror for: `data`, and then the file's `uploads`."""
+    """The paths in the release that are links into the mirror: `data`, and then the file's `uploads`."""
     disposable: tuple[str, ...] = ()
     """The further folders that the processes may write, relative to the release or to `HOME`."""
     environment: Mapping[str, str] = field(default_factory=dict)

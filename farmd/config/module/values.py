@@ -472,7 +472,7 @@ class ModuleConfig:
     application: ApplicationMark | None = None
     packages: tuple[str, ...] = ()
     databases: tuple[Database, ...] = ()
-    """What the cluster has provided to the module's application."""
+    """The databases that the cluster has provided to the module's application."""
     compose: ComposeSettings | None = None
     libvirt: LibvirtSettings | None = None
     proxied_ports: tuple[int, ...] = ()

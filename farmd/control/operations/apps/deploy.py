@@ -67,7 +67,7 @@ class AppOrder:
     archive: str = ""
     """An uploaded file to unpack, in place of `release.source`. farmd deletes the file's folder afterwards."""
     needs: AppNeeds = field(default_factory=AppNeeds)
-    """What the caller has read in the release, for the plan. The run goes by the release itself."""
+    """The needs that the caller has read in `farm-app.toml`, for the plan. The run reads that file itself."""
 
 
 @dataclass(slots=True)

@@ -58,7 +58,7 @@ class AppNeeds:
 
 @dataclass(frozen=True, slots=True)
 class Provisions:
-    """What the cluster lacks for an application."""
+    """The packages, database servers, databases and secrets that a deployment must first make for an application."""
 
     application: str
     lacking: packages.Lacking = field(default_factory=dict)
@@ -219,8 +219,9 @@ def provide(cluster: Clients, provisions: Provisions, vip: str, consent: Consent
         login = replace(login, host=server.host, port=server.port)
         yield Progress("database", f"giving {name} its database in {server.module}", values={"module": server.module})
         made = yield from logins.admit(cluster, name, database, server, login, is_known=False)
-        if database.product.secret not in present and (kept := [one for one in database.names if one not in made]):
-            yield Progress("database", f"{listed(kept)} has existed already, and keeps its data", kind="remark")
+        existing = [database_name for database_name in database.names if database_name not in made]
+        if existing and database.product.secret not in present:
+            yield Progress("database", f"{listed(existing)} has existed already, and keeps its data", kind="remark")
         if (url := login.url(database.product)) != present.get(database.product.secret):
             changes[database.product.secret] = url
     if changes:
