@@ -89,6 +89,32 @@ def test_a_secret_a_rollback_and_a_broken_release_keep_the_data(cluster):
         assert cluster.wait_page("/up").startswith("v1")
 
 
+def test_a_switchover_waits_for_a_timers_job(cluster):
+    slow = "sed -i 's,hostname >media/timer,echo begun >media/job; sleep 15; hostname >media/job-ended,' farm-app.toml"
+    assert cluster.deploy(slow).returncode == 0
+    primary = cluster.primary()
+    cluster.wait_page("/media/job")
+    assert cluster.page("/media/job-ended") is None
+    cluster.must("farmctl switchover notes --yes")
+    assert (cluster.page("/media/job-ended"), cluster.primary() != primary) == (primary, True)
+
+
+def test_a_standby_that_has_missed_a_release_never_serves_the_older_one(cluster):
+    if cluster.primary() != "node1":
+        cluster.must("farmctl switchover notes --yes")
+    [standby] = set(pair(cluster)) - {"node1"}
+    cluster.lab.power(standby, Power.CUT)
+    slow = f"sed -i 's/collectstatic --noinput/&; test $(hostname) != {standby} || sleep 40/' farm-app.toml"
+    assert cluster.deploy(f"sed -i s/v1/v3/ site_/urls.py; {slow}").returncode == 0
+    cluster.lab.power(standby, Power.ON)
+    cluster.farm.wait("in sync", lambda: cluster.farm.status("node1")["mirrors"][0]["in_sync"], seconds=120)
+    assert is_refused(cluster.run("farmctl switchover notes --yes"), "switchover-standby-stopped")
+    cluster.lab.power("node1", Power.CUT)
+    assert cluster.wait_page("/up").split()[:2] == ["v3", standby]
+    cluster.lab.power("node1", Power.ON)
+    cluster.wait_healthy()
+
+
 def test_an_archive_mends_it_when_it_fails_on_both_nodes_and_brings_no_data(cluster):
     fails = "import os; assert not os.path.exists('media/poison')"
     builds = "sed -i 's/collectstatic --noinput/&; date >media\\/built/' farm-app.toml"

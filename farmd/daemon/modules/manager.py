@@ -222,6 +222,8 @@ class ModuleManager(Controller):
             self._pairs[name] = PrimaryStandby(
                 config, supervisor, mirror, self._engine, eligibility, self.mirrors, self._nodes, emit, filter_
             )
+            self._pairs[name].stale_release = partial(self.prerequisites.stale_release, name)
+            self._pairs[name].has_job = lambda: name in self.timers.running_modules()
             return self._pairs[name]
         if has_owner:
             return SingleInstance(config, supervisor, self._engine, eligibility, emit, self._agents.get(name))

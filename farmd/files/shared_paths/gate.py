@@ -19,7 +19,7 @@ from farmd.base.findings.catalogue.sync import (
     SYNC_PEER_SILENT,
     SYNC_UNCONFIRMED,
 )
-from farmd.base.findings.finding import Finding
+from farmd.base.findings.finding import Finding, Severity
 from farmd.base.phrases import some_of
 from farmd.config.shared_paths import SYNC_PORT
 from farmd.model.sync import FIT_STATES, SharedPathData, UnprotectedData
@@ -85,6 +85,13 @@ class SyncGate:
         While neither this nor `is_closed` is true, the node's clients stay where they are.
         """
         return not self.is_closed and self.last_status is not None and self.last_status["sure_ns"] > 0
+
+    def why_closed(self, me: str) -> Finding | None:
+        """Return why the gate of this node, `me`, is closed; None if it is not."""
+        if not self.is_closed:
+            return None
+        errors = (finding for finding in self.findings(me, has_lease=True) if finding.kind.severity is Severity.ERROR)
+        return next(errors, SYNC_UNCONFIRMED(me=me, cause="", port=SYNC_PORT))
 
     def findings(self, me: str, *, has_lease: bool) -> Iterator[Finding]:
         """Yield the findings about the shared paths of this node, `me`, and its peers; first those that keep clients

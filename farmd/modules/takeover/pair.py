@@ -146,6 +146,8 @@ class PairSeen:
     """What this node has run out of, such as "processes". It can then neither mount nor start anything."""
     fails_for_lack: bool = False
     """The shortage lasts, and the application does not serve."""
+    has_job: bool = False
+    """The job of one of the module's timers runs here."""
 
 
 class MirrorVerb(StrEnum):
@@ -417,7 +419,7 @@ class TakeoverMachine:
             self._in_sync_since_s = None
         elif self._in_sync_since_s is None:
             self._in_sync_since_s = now_s
-        elif _is_peer_unfit(seen):
+        elif _is_peer_unfit(seen) or seen.has_job:
             return False
         elif self._peer_is_default and not self._gave_back and seen.in_view and seen.peer_in_view:
             self._gave_back = now_s - self._in_sync_since_s >= RETURN_S  # Only once: the peer may not want it.

@@ -64,7 +64,7 @@ SWITCHOVER_STANDBY_DRAINED = refusal(
 SWITCHOVER_STANDBY_STOPPED = refusal(
     "switchover-standby-stopped",
     "module {module}",
-    "it is stopped on {peer}, or farmd does not run there, or clients cannot reach that node",
+    "it is stopped on {peer}, or that node lacks farmd or the newest release, or clients cannot reach it",
     "Run `farmctl --node {peer} module start {module}` first, or do what `farmctl status` says",
     runbook="switchover-refused",
 )

@@ -126,7 +126,7 @@ _START_THERE = "Run `farmctl --node {peer} module start {module}`; if farmd does
 PEER_STOPPED = STANDBY_STOPPED.variant(
     text="module {module} is stopped on {peer}, so it would not take over",
     remedy=_START_THERE + ". If failures have stopped it, {peer} tries it again only if the primary is lost. "
-    "If its package is being updated there, wait",
+    "If its package or its release is being updated there, wait",
     action="",
 )
 PEER_STOPPED_FOR_RESTORE = PEER_STOPPED.variant(

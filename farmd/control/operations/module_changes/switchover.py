@@ -83,11 +83,11 @@ def await_arrival(
                     is_over = serves or stays_there or bool(start_failure(local_status))
                 else:
                     is_over = is_back or (runs_there and (state, readiness) == ("SECOND", "Ready"))
-            if local_status.get("stopping"):
+            if local_status.get("stopping") or _job_of(local_status):
                 polls.extend(wait_s)
         if is_over:
             break
-        doing = on_peer if has_left else condition(local_status)
+        doing = on_peer if has_left else _job_of(local_status) or condition(local_status)
         for reminder in poll.remind(f"{module} to move", f": {doing}"):
             show(reminder.line)
     if failure:
@@ -110,6 +110,12 @@ def await_arrival(
             module=module, peer=peer, within_s=wait_s, on_peer=on_peer, here=condition(local_status)
         )
     return local_status
+
+
+def _job_of(module: ModuleData) -> str:
+    """Return that a timer's job holds up the move of `module`; "" if none does."""
+    timers = [timer["name"] for timer in module.get("timers", ()) if timer["runs_here"]]
+    return f"the job of its timer {timers[0]} has not ended" if timers else ""
 
 
 def await_follower(here: Client, there: Client, module: str, peer: str, wait_s: float) -> None:

@@ -24,10 +24,9 @@ from farmd.base.findings.catalogue.sync import (
     SYNC_AGENT_DOWN,
     SYNC_AGENT_STARTING,
     SYNC_CONSOLE_CERTIFICATE,
-    SYNC_UNCONFIRMED,
     UNKNOWN_SYNC_WORD,
 )
-from farmd.base.findings.finding import Finding, Severity
+from farmd.base.findings.finding import Finding
 from farmd.base.net.rpc_format import Message
 from farmd.base.places import NAMED, NAMED_KEY
 from farmd.base.privacy import HIDDEN
@@ -35,7 +34,6 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.node_tls.keys import make_from_farm
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
-from farmd.config.shared_paths import SYNC_PORT
 from farmd.control.joining import certificates, founding
 from farmd.daemon.modules.file_agents.sync_plans import LOSSES, sync_plan
 from farmd.daemon.policy.eligibility import MET, Condition, unknown, unmet
@@ -174,11 +172,9 @@ class SharedPaths(Controller):
         other nodes.
         """
         gate = self._gate.without(self._unneeded[group])
-        if not gate.is_closed:
-            return MET if gate.is_open else unknown("the sync agent has not asked the other nodes yet")
-        me = self._config.me.name
-        errors = (finding for finding in gate.findings(me, has_lease=True) if finding.kind.severity is Severity.ERROR)
-        return unmet(next(errors, SYNC_UNCONFIRMED(me=me, cause="", port=SYNC_PORT)), is_planned=True)
+        if finding := gate.why_closed(self._config.me.name):
+            return unmet(finding, is_planned=True)
+        return MET if gate.is_open else unknown("the sync agent has not asked the other nodes yet")
 
     async def _apply_gate(self, report: EngineReport) -> None:
         """Tell the engine, for each group that needs the shared paths, whether this node's copies let it serve.

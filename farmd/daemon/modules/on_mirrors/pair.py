@@ -160,6 +160,12 @@ class PrimaryStandby(Controller, Placement):
         self._checkpoint = ApplicationCheckpoint(supervisor.config.services, self.wake)
         self._shall_leave = False
         """Whether a switchover was requested, and waits until the application has written its data to the disk."""
+        self._is_leaving = False
+        """Whether a drain or a switchover is about to move the module."""
+        self.has_job: Callable[[], bool] = lambda: False
+        """Says whether the job of one of the module's timers runs here. It would lose its files in a move."""
+        self.stale_release: Callable[[], Finding | None] = lambda: None
+        """Says why this node may lack the newest release. Older code must not meet the data that this has migrated."""
         self._group = next((group.index for group in config.groups if group.name == supervisor.config.name), None)
         self._strays = StraySweep(supervisor)
         self.change = MirrorChange(mirror, mirrors, supervisor, nodes, self._peer.name, emit, self.wake)
@@ -198,6 +204,8 @@ class PrimaryStandby(Controller, Placement):
         """The reason why the module does not run on this node."""
         if self.colocation and self.colocation.waits_for:
             return WaitReason(self.colocation.waits_for)
+        if self.is_primary and (stale := self.stale_release()):
+            return WaitReason(stale.text, stale.remedy)
         return self._machine.wait_reason
 
     def follow(self, name: str, followed: PrimaryStandby | None) -> None:
@@ -284,8 +292,8 @@ class PrimaryStandby(Controller, Placement):
 
     @property
     def is_sole_owner(self) -> bool:
-        """Whether this node has a lease, and is the primary."""
-        return self.is_primary and self._seen.in_view
+        """Whether this node has a lease, is the primary, and is not about to hand over."""
+        return self.is_primary and self._seen.in_view and not self._is_leaving
 
     @property
     def is_for_peer(self) -> bool:
@@ -487,7 +495,8 @@ class PrimaryStandby(Controller, Placement):
                 case AllowApplication(allowed, at_once):
                     is_updated = self.update.manager_pid and not self._supervisor.machine.runs
                     is_early = self.colocation and self.colocation.waits_for
-                    is_held = is_updated or is_early or self.change.holds_application or self._is_restoring
+                    is_stale = not self._supervisor.machine.runs and self.stale_release()
+                    is_held = is_updated or is_early or is_stale or self.change.holds_application or self._is_restoring
                     self._supervisor.allow(allowed and not is_held, at_once=at_once)
                     if at_once:
                         await self.clients.discard_replies()
@@ -514,16 +523,16 @@ class PrimaryStandby(Controller, Placement):
         return {FORMER_OWNERS: [self._peer.name], **gap}
 
     def _after_checkpoint(self, seen: PairSeen) -> PairSeen:
-        """Return the facts `seen` for the takeover machine, with a drain hidden until the application's checkpoint
-        ends.
+        """Return the facts `seen` for the takeover machine, with a drain hidden until the application is ready to move.
 
-        A drain or a requested switchover starts that checkpoint, in which the application writes its memory to the
-        disk. Afterwards the switchover is passed to the takeover machine, or logged as refused if the peer no longer
-        wants the module.
+        A drain or a requested switchover waits for the jobs of timers, and then for a checkpoint, in which the
+        application writes its memory to the disk. Afterwards the switchover is passed to the takeover machine, or
+        logged as refused if the peer no longer wants the module.
         """
+        self._is_leaving = self._shall_leave or (seen.drained and self.can_move)
         if not (self._shall_leave or seen.drained):
             self._checkpoint.forget()
-        elif seen.runs and can_hand_over(seen) and not self._checkpoint.is_over():
+        elif seen.runs and can_hand_over(seen) and (seen.has_job or not self._checkpoint.is_over()):
             return replace(seen, drained=False)
         elif self._shall_leave:
             self._shall_leave = False
@@ -607,6 +616,7 @@ class PrimaryStandby(Controller, Placement):
         peer_wanted = peer_wanted and not replica.runs_there
         seen = PairSeen(replica, in_view, peer_in_view, machine.wanted, machine.runs, *drains, peer_wanted)
         seen = replace(seen, lacking=self.shortage.lacking, fails_for_lack=self._fails_for_lack())
+        seen = replace(seen, has_job=self.has_job())
         self._seen = replace(seen, is_cut_off=self.cut_off is not None, follows=self._follows_to_peer(seen))
         return self._seen
 
@@ -650,6 +660,8 @@ class PrimaryStandby(Controller, Placement):
         name = self._supervisor.config.name
         if self.update.manager_pid and not self.is_primary:
             return unmet(APPLICATION_UPDATING(module=name, pid=self.update.manager_pid), is_planned=True)
+        if not self.is_primary and (stale := self.stale_release()):
+            return unmet(stale, is_planned=True)
         if self.cut_off and not self.is_primary:  # A primary keeps what clients it has, until it has handed over.
             return unmet(self.cut_off)
         if self.shortage.lacking and not self.is_primary:

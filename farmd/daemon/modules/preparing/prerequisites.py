@@ -16,6 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.errors import FarmError
+from farmd.base.findings.finding import Finding
 from farmd.base.places import NEW_NODE
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import ModuleConfig
@@ -75,6 +76,13 @@ class ModulePrerequisites:
         if not self._waiting:
             with suppress(OSError):
                 self._new_node_mark.unlink(missing_ok=True)
+
+    def stale_release(self, module: str) -> Finding | None:
+        """Return why this node may lack the newest release of `module`; None if it has that, or the module has none."""
+        others = [shared.path for shared in self._config.shared if shared.application != module]
+        if len(others) == len(self._config.shared):
+            return None
+        return self.sync_gate.without(others).why_closed(self._config.me.name)
 
     async def _lack(self, module: ModuleConfig) -> WaitReason:
         """Return the first thing that `module` lacks on this node. Only a reason with a remedy needs a person."""

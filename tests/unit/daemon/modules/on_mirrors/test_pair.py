@@ -27,6 +27,7 @@ from farmd.base.findings.catalogue.module_commands import (
     SWITCHOVER_STANDBY_STOPPED,
 )
 from farmd.base.findings.catalogue.modules import STANDBY_PORT_TAKEN
+from farmd.base.findings.catalogue.sync import SYNC_BEHIND
 from farmd.client import Answer
 from farmd.config.mirror.reader import WANTED, Directory, MirrorConfig, save
 from farmd.config.module.values import ModuleRule
@@ -419,6 +420,48 @@ async def test_clients_are_served_until_the_database_has_written_its_memory(
     await asyncio.sleep(0)
     await asyncio.sleep(0)
     assert await allowed(module) == [True, True, stops_there]
+
+
+@pytest.mark.parametrize("is_drained", [False, True])
+async def test_a_planned_move_waits_for_a_timers_job_and_begins_no_other(is_drained):
+    mirrors, keeper, engine = FakeAgent(), MagicMock(), FakeEngine()
+    mirrors.status.return_value = IN_SYNC
+    engine.report.return_value = farms.report(replace(farms.view(), drained=frozenset({ME} if is_drained else ())))
+    keeper.machine.runs = keeper.machine.wanted = True
+    keeper.config.services = ()
+    module = module_with(
+        mirrors, keeper, engine, AsyncMock(call=AsyncMock(return_value=MagicMock(data={"missing": ""})))
+    )
+
+    async def may_run():
+        for _ in range(3):
+            await module.step()
+            await asyncio.sleep(0)
+        return keeper.allow.call_args.args[0]
+
+    module.has_job = lambda: True
+    assert await may_run()
+    if not is_drained:
+        assert module.is_sole_owner
+        await module.swap()
+    assert (await may_run(), module.is_sole_owner) == (True, False)
+    module.has_job = lambda: False
+    assert not await may_run()
+
+
+async def test_a_new_primary_starts_its_application_only_with_the_newest_release():
+    mirrors, keeper = FakeAgent(), MagicMock()
+    mirrors.status.return_value = IN_SYNC
+    keeper.machine.wanted, keeper.machine.runs = True, False
+    module = module_with(mirrors, keeper, FakeEngine())
+    behind = SYNC_BEHIND(me="node1", path="/srv/farm/heavy/release", newest=2, cause="")
+
+    module.stale_release = lambda: behind
+    await module.step()
+    assert (keeper.allow.call_args.args[0], module.wait_reason.why) == (False, behind.text)
+    module.stale_release = lambda: None
+    await module.step()
+    assert keeper.allow.call_args.args[0]
 
 
 @pytest.mark.parametrize("changes", [{"barred": True}, {"peer": {"connected": True, "primary": True}}])
