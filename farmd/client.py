@@ -60,6 +60,7 @@ if TYPE_CHECKING:
     from farmd.model.explanation import Explanation
     from farmd.model.journal import JournalData
     from farmd.model.libvirt_needs import GuestNeeds, GuestObstaclesData
+    from farmd.model.maintenance import SuspensionData
     from farmd.model.mirror_change import MirrorChangeData, MirrorChangePlan
     from farmd.model.module_options import KeptServicesData, MirrorOptions, ModuleOrderedData, ReadyOptions
     from farmd.model.new_standby import StandbyOrder
@@ -591,6 +592,21 @@ class Client:
         """Tell all nodes of a module to `stop` or `start` it. A stop takes the option `force`."""
         target = f"/v1/cluster/modules/{quote(name, safe='')}/{verb}"
         return self._change("POST", target, "ModuleOrdered", dict(options), extra_s=20)
+
+    def set_maintenance(self, name: str, *, on: bool) -> Answer[Operation]:
+        """Have all proxies answer for the application `name` with its maintenance page, or end that."""
+        target = f"/v1/cluster/modules/{quote(name, safe='')}/maintenance"
+        return self._change("POST", target, "Operation", {"on": on}, extra_s=10)
+
+    def suspension(self, application: str) -> Answer[SuspensionData]:
+        """Return the phase of an operation's maintenance of `application`, and how far each living node is."""
+        return self._call("GET", f"/v1/applications/{quote(application, safe='')}/suspension", "Suspension", extra_s=10)
+
+    def set_suspension(self, application: str, phase: str, what: str, expected_s: float) -> Answer[Operation]:
+        """Set the phase of an operation's maintenance of `application`. It overruns after `expected_s`."""
+        target = f"/v1/applications/{quote(application, safe='')}/suspension"
+        body = {"phase": phase, "what": what, "expected_seconds": round(expected_s)}
+        return self._call("PUT", target, "Operation", body, extra_s=10)
 
     def kept_services(self, units: Sequence[str] = ()) -> Answer[KeptServicesData]:
         """Return what the removal of each module would leave running on this node, and which `units` do not run."""

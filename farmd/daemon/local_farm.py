@@ -40,7 +40,9 @@ from farmd.daemon.modules.file_agents.shared_paths import SharedPaths
 from farmd.daemon.modules.file_agents.upload_agents import FormerUploadFolders
 from farmd.daemon.modules.file_agents.upload_folders import UploadFolders
 from farmd.daemon.modules.gaps import ModuleGaps
+from farmd.daemon.modules.maintenance import ApplicationMaintenance
 from farmd.daemon.modules.manager import ModuleManager
+from farmd.daemon.modules.on_mirrors.move_holds import MoveHolds
 from farmd.daemon.modules.preparing.applications import ApplicationUnits
 from farmd.daemon.modules.preparing.libvirt_guests import LibvirtGuests
 from farmd.daemon.modules.preparing.own_certificates import OwnCertificates
@@ -186,6 +188,8 @@ class LocalFarm:
         self._modules.routes = module_routes.paths(self._modules, config, nodes)
         daemon.add(self._modules)
         daemon.add(ModuleGaps(config.run_dir, self._modules.supervisors))
+        daemon.add(ApplicationMaintenance(config, engine, nodes, self._modules, proxies, emit))
+        daemon.add(MoveHolds(config, engine, proxies))
         rolling = None
         daemon.add(self._modules.timers)
         if config.me.role is Role.NODE:

@@ -12,6 +12,7 @@ from typing import Any, NotRequired, TypedDict
 from farmd.model.envelope import API_VERSION, Envelope  # noqa: F401 - programs import these from here
 from farmd.model.explanation import Explanation, PlanesData, ProofData  # noqa: F401
 from farmd.model.gaps import GapData
+from farmd.model.maintenance import MaintenanceData
 from farmd.model.measured.proxy import ProxyData
 from farmd.model.reach import ReachData
 from farmd.model.refusals import LimitData
@@ -642,7 +643,7 @@ class FarmStatus(TypedDict):
     unhealthy_because: NotRequired[list[ProblemData]]
     """The gravest reason first, without `values`. Empty if `healthy`."""
     verdicts: NotRequired[list[dict[str, Any]]]
-    """For each service, as `healthy`: `name`, `state` (served, at-risk, down or stopped), `nodes`, `why`, `code`."""
+    """For each service, as `healthy`: `name`, `state` (a `ServiceState`), `nodes`, `why`, `code`."""
     if_fails: NotRequired[dict[str, FailureForecast]]
     """By member."""
     engine: NotRequired[EngineData]
@@ -667,6 +668,7 @@ class FarmStatus(TypedDict):
     modules: NotRequired[list[ModuleData]]
     """On the answering node. `pairs` has the two nodes of each module of mode mirror, wherever it runs."""
     pairs: NotRequired[dict[str, list[str]]]
+    maintenance: NotRequired[list[MaintenanceData]]
     gaps: NotRequired[list[GapData]]
     voter_change: NotRequired[ProblemData]
     """Only while the voters in force are not those of farm.toml. After some seconds it is in `problems`, too."""

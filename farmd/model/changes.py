@@ -94,6 +94,7 @@ CHANGES = {
     # A module on all nodes
     "start-all": _at_once("POST /v1/cluster/modules/{module}/start", "module start"),
     "stop-all": _at_once("POST /v1/cluster/modules/{module}/stop", "module stop"),
+    "maintenance": _at_once("POST /v1/cluster/modules/{module}/maintenance", "module maintenance"),
     # Mirrors
     "mirror-start": _at_once(_MIRROR, "mirror start", verb="start"),
     "mirror-stop": _at_once(_MIRROR, "mirror stop", verb="stop"),

@@ -193,6 +193,10 @@ class ModuleMachine:
         """Its application is not healthy, and restarts did not help, so that it is left running as it is."""
         self.allowed = mode is not ModuleMode.MIRROR
         """Whether the application may run on this node: of a mirror's two nodes only on the primary."""
+        self.is_suspended = False
+        """A maintenance keeps the application stopped on all nodes. The module stays where it is."""
+        self.may_start = True
+        """False keeps the application from each start, also in a restart, but does not stop it."""
         self.others_can = True
         """Another node could run the application instead, or, in mode farm, serves its clients. While that is not so,
         this node does not give the application up, but starts it again and again."""
@@ -273,6 +277,16 @@ class ModuleMachine:
             self.rests_for = ""
         return self._advance()
 
+    def restrict(self, *, is_suspended: bool, may_start: bool) -> list[ModuleCommand]:
+        """Set `is_suspended` and `may_start`, and return the commands that stop or start the application.
+
+        Neither is a failure. A suspension forgets earlier failures, because other code starts after it.
+        """
+        if is_suspended:
+            self._reset_failures()
+        self.is_suspended, self.may_start = is_suspended, may_start
+        return self._advance()
+
     def start(self) -> list[ModuleCommand]:
         """Make running the module's goal, forget earlier failures, and return the commands to carry out.
 
@@ -351,7 +365,7 @@ class ModuleMachine:
         """
         if action is ModuleAction.NONE or not self.wanted:
             return []
-        if not self.allowed:
+        if not self.allowed or self.is_suspended:
             return self._advance()  # The application is being stopped anyway.
         if action is ModuleAction.STOP:
             return [*self._give_up(ModuleEventType.STOPPED, f"stopped: {cause}", cause), *self._advance()]
@@ -492,22 +506,22 @@ class ModuleMachine:
             self._due = ModuleAction.NONE
             if not self.wanted:
                 return self._begin_transition(ModuleState.STOP, "stop")
-            if not self.allowed:
+            if not self.allowed or self.is_suspended:
                 self.readiness = Readiness.NOT_READY
                 return []
-            if self.waits_for or self.rests_for or self.unsure:
+            if self.waits_for or self.rests_for or self.unsure or not self.may_start:
                 self.readiness = Readiness.NOT_READY if self.waits_for or self.rests_for else Readiness.TRANSIENT
                 return []
             return self._begin_transition(self._running_state, "start")
         if not self.wanted:
             return self._begin_transition(ModuleState.STOP, "stop")
-        if self.waits_for or self._due is ModuleAction.WAIT or not self.allowed:
+        if self.waits_for or self._due is ModuleAction.WAIT or not self.allowed or self.is_suspended:
             return self._begin_transition(ModuleState.STOP, "stopwait")
         if self.rests_for and self._due is ModuleAction.RESTART and self._pauses_in_place:
             self.readiness = Readiness.NOT_READY
             return []
         due, self._due = self._due, ModuleAction.NONE
-        if due is ModuleAction.RESTART:
+        if due is ModuleAction.RESTART and self.may_start:
             return self._begin_transition(self.state, "restart")
         return [] if due is ModuleAction.NONE else self._begin_transition(ModuleState.STOP, "stopstart")
 

@@ -63,6 +63,9 @@ The stop resets the connections that the application has not accepted yet. Durin
 clients, and the application accepts the last of its own.
 """
 
+_QUIET_DOUBT_S = 10.0
+"""Each start of farmd begins with a doubt, which ends by itself."""
+
 
 class ModuleSupervisor:
     """Supervises one module on this node, from farmd's start to its end. The application outlives the supervisor."""
@@ -84,6 +87,9 @@ class ModuleSupervisor:
         """Whether this node has the module's clients; None until it is known."""
         self.awaits_turn = False
         """A restart is due, and waits for the placement (`farmd.modules.turns`)."""
+        self.stops_timers = False
+        """Whether `restrict` keeps the module's timers from starting jobs."""
+        self._doubt, self._doubt_since_s = "", 0.0
         self._subscribers: list[Callable[[], None]] = []
         self.first_mark = folder / memory.FIRST
         self.has_begun = False
@@ -132,7 +138,11 @@ class ModuleSupervisor:
         self.lone_starts = 0
         """Counts the starts of single services, which leave `since` as it is."""
         worker_calls = WorkerCalls(
-            outside.emit, self._application.end_unhealthy, self._start_worker, self._may_start, self._count_worker
+            outside.emit,
+            self._application.end_unhealthy,
+            self._start_worker,
+            self._may_start_worker,
+            self._count_worker,
         )
         self.workers = WorkerKeeper(config, self.checks, worker_calls)
         self.machine.failure = self._file.now.trouble
@@ -216,7 +226,7 @@ class ModuleSupervisor:
                 self.machine.adopt()
                 self._execute(self.machine.command(ModuleAction.RESTART))
                 return
-            if before.services != self.config.services:
+            if before.services != self.config.services and not self.machine.is_suspended:
                 await self._application.start_services()
             self.machine.adopt()
             self._outside.emit("module.adopted", "is left as it is, and its checks go on")
@@ -419,6 +429,24 @@ class ModuleSupervisor:
         if allowed is not self.machine.allowed:
             self._execute(self.machine.allow(allowed, at_once=at_once))
 
+    def restrict(self, *, is_suspended: bool, stops_timers: bool, doubt: str) -> None:
+        """Stop the application while it `is_suspended` for a maintenance, and start no process while there is a
+        `doubt`, which says why. Call it before `begin`, and again and again.
+        """
+        machine = self.machine
+        before = (machine.is_suspended, self.stops_timers, self._doubt)
+        if doubt and not self._doubt:
+            self._doubt_since_s = time.monotonic()
+        self.stops_timers, self._doubt = stops_timers or bool(doubt), doubt
+        if not self.has_begun:
+            machine.is_suspended, machine.may_start = is_suspended, not doubt
+            return
+        commands = machine.restrict(is_suspended=is_suspended, may_start=not doubt)
+        if is_suspended:
+            self._cause = ""
+        if commands or before != (is_suspended, self.stops_timers, doubt):
+            self._execute(commands)
+
     def subscribe(self, on_change: Callable[[], None]) -> None:
         """Call `on_change` whenever the application may have started or stopped, or begun or ceased to serve."""
         self._subscribers.append(on_change)
@@ -463,6 +491,11 @@ class ModuleSupervisor:
     def may_wait(self) -> bool:
         """Whether `begin` may be put off: the module is new on this node, and no command waits for it."""
         return self._file.now.wanted is None and not self._early_commands
+
+    @property
+    def may_have_processes(self) -> bool:
+        """Whether the application runs, is being started or stopped, or may be left from an earlier farmd."""
+        return self.machine.runs if self.has_begun else self._file.may_run
 
     @property
     def is_paused(self) -> bool:
@@ -523,6 +556,11 @@ class ModuleSupervisor:
             return self.lacks
         if slow := self._application.guest_progress or self._application.slow_stop:
             return slow
+        if self.machine.state is ModuleState.WAIT and self.machine.allowed and self.machine.wanted:
+            if self.machine.is_suspended:
+                return WaitReason("it is suspended for a maintenance")
+            if self._doubt and time.monotonic() - self._doubt_since_s > _QUIET_DOUBT_S:
+                return WaitReason(self._doubt)
         if self.is_paused and self.machine.rests_for:
             step = f"When its files are in order, run `farmctl module resume {self.config.name}`"
             return WaitReason("it has failed, and farmd does not start it again during the pause", step)
@@ -600,6 +638,9 @@ class ModuleSupervisor:
     def _may_start(self) -> bool:
         """Return whether farmd may start what has failed. In a pause or an update the files may be half restored."""
         return not (self.is_paused or self.placement.is_updated())
+
+    def _may_start_worker(self) -> bool:
+        return self._may_start() and self.machine.may_start
 
     async def _start_worker(self, unit: str) -> None:
         await self._application.start_service(unit)

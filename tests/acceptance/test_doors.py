@@ -71,6 +71,7 @@ CASES = [
     Case("new-standby", "", DB | {"node": "node3", "standby": "node2"}, "new-standby-not-due"),
     Case("start-all", "module start db --node all", DB),
     Case("stop-all", "module stop db --node all", DB),
+    Case("maintenance", "module maintenance db on", DB | {"on": True}, "not-a-site"),
     Case("mirror-start", "mirror start db", MIRROR),
     Case("mirror-stop", "mirror stop db", MIRROR, node="node2"),
     Case("mirror-remove", "mirror remove db", MIRROR, "mirror-still-runs"),

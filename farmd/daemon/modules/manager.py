@@ -157,6 +157,7 @@ class ModuleManager(Controller):
             if config.me.role is Role.NODE and module.is_on(config.me.name)
         }
         """By name, the modules that may run on this node."""
+        self.shares.is_suspended = lambda name: self.supervisors[name].machine.is_suspended
         self._link_followers()
         for supervisor in self.supervisors.values():
             if supervisor.workload.is_fenced_by_group:

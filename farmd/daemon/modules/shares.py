@@ -31,7 +31,7 @@ from farmd.model.cluster.unavailability import Unavailability
 from farmd.model.runtime.events import EventType, ModuleEventType
 from farmd.modules.kinds.choosing import workload_of
 from farmd.modules.outside import EmitAbout
-from farmd.status.stories.book import ON_PURPOSE, UNCHECKED
+from farmd.status.stories.book import ON_PURPOSE, SUSPENDED, UNCHECKED
 
 _STEPS = 4
 """A slow start gives a node its share back in this many steps."""
@@ -81,6 +81,8 @@ class ModuleShares(Controller):
         self._pairs = pairs
         self.yielded: set[str] = set()
         """The modules whose clients this node leaves to a second primary."""
+        self.is_suspended: Callable[[str], bool] = lambda _: False
+        """Says whether a maintenance keeps the module of this name stopped."""
         self._emit_about = emit
         self._groups = {group.name: group.index for group in config.groups}
         self._tasks = Tasks()
@@ -100,6 +102,7 @@ class ModuleShares(Controller):
                 text = "takes its share of the clients" if serves else f"gives its clients away: {reason}"
                 more = {UNCHECKED: True} if serves and workload_of(module).is_unchecked() else {}
                 more |= {ON_PURPOSE: True} if is_commanded and not serves else {}
+                more |= {SUSPENDED: True} if self.is_suspended(module.name) else {}
                 self._emit_about(module.name, ModuleEventType.SHARE, text, cause=reason, serves=serves, **more)
             since_s = asyncio.get_running_loop().time() if module.name in self._intents and serves else None
             self._intents[module.name] = _Intent(module, serves, since_s)

@@ -284,6 +284,8 @@ class ModuleTimers(Controller):
             answers = await self._exchange(claimed)
             for timer in (timer for timer in claimed if timer.supervisor.has_begun):  # A claim may outlast a boot.
                 await self._update_due(timer, wall_s := agreed_time(time.time(), self._clocks_s))
+                if timer.supervisor.stops_timers:
+                    continue
                 stored = {node: runs.get(timer.key) for node, runs in answers.items()}
                 timer.has_news = timer.core.begin(wall_s, timer.due, quorum, stored)
                 if timer.has_news:
@@ -389,13 +391,13 @@ def _state_file(state_dir: Path) -> StateFile[dict[str, TimerMemory]]:
 def _may_start(supervisor: ModuleSupervisor) -> bool:
     """Return whether the timers of a module may start jobs on this node now.
 
-    The module must be this node's and lack nothing, and no deployment may be changing its files. A worker that fails
-    does not hold the timers up.
+    The module must be this node's and lack nothing, and no deployment or maintenance may be under way. A worker that
+    fails does not hold the timers up.
     """
     machine = supervisor.machine
     has_started = machine.state in RUNNING or bool(machine.rests_for)
     is_ready = has_started and machine.wanted and machine.allowed and not machine.waits_for
-    return is_ready and supervisor.placement.is_sole_owner and not supervisor.is_rolled
+    return is_ready and supervisor.placement.is_sole_owner and not (supervisor.is_rolled or supervisor.stops_timers)
 
 
 def _body(runs: _Runs) -> dict[str, Any]:

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Generic, TypeVar
@@ -13,6 +13,7 @@ from farmd.base.errors import writing
 from farmd.base.files.durable import replace_file
 from farmd.base.net.codec import to_json
 from farmd.daemon.runtime.peers import ANSWER_S, ClusterNodes
+from farmd.model.cluster.nodes import NodeId
 
 T = TypeVar("T")
 COMPARE_S = 30.0
@@ -81,11 +82,13 @@ class MergedList(Generic[T]):
         answer = await self._nodes.call(node, "GET", self._route, within_s=within_s)
         await self.take(ListBody(answer.data["text"]))
 
-    async def publish(self, changed: Mapping[str, T], within_s: float = ANSWER_S) -> None:
-        """Merge the `changed` entries in, and send them to the other nodes. A node that is down fetches them later."""
+    async def publish(
+        self, changed: Mapping[str, T], within_s: float = ANSWER_S, only: Collection[NodeId] | None = None
+    ) -> None:
+        """Merge the `changed` entries in, and send them to all nodes, or `only` to some. Others fetch them later."""
         await self.merge(changed)
         await self._nodes.call_all(
-            "POST", self._route, to_json(ListBody(self._form.render(changed))), within_s=within_s
+            "POST", self._route, to_json(ListBody(self._form.render(changed))), within_s=within_s, only=only
         )
 
     async def merge(self, other: Mapping[str, T]) -> None:

@@ -98,6 +98,7 @@ COMMANDS = {
     "module shell": Listed("module.run", "shop", "module"),
     "module import": Listed("module.database:import_dump", "shop shop.dump", "module"),
     "module password": Listed("module.database", "shop", "module"),
+    "module maintenance": Listed("module.commands", "shop on", "module"),
     "module pause": Listed("module.commands", "postgresql", "module"),
     "module resume": Listed("module.commands", "postgresql", "module"),
     "module boot": Listed("module.commands", "nginx off", "module"),

@@ -36,6 +36,7 @@ from farmd.interfaces.console.visit import ClusterPoller, Visit
 from farmd.model.reach import clients_text
 from farmd.model.runtime.callers import AccessRole
 from farmd.model.storydata import StoryData
+from farmd.status.diagnosis import ServiceState
 from farmd.status.traffic.history import ALL_SERVICES
 
 _LATEST, _LATEST_LINES = 5, 20
@@ -129,6 +130,8 @@ async def service_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress)
         "checks": checks,
         "took": numbers(say("chart.took_ms"), say("chart.checks_ago"), took),
         "decisions": servicepage.decisions(seen, shown_service),
+        "is_site": any(proxy["application"] == shown_service.name for proxy in seen.status.get("proxies", ())),
+        "is_closed": seen.health.of(shown_service.name).state is ServiceState.MAINTENANCE,
         "client": client,
         "who": None,
     }

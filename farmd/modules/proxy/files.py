@@ -20,7 +20,7 @@ from farmd.base.privacy import private
 from farmd.config.module.sharing import CERTBOT_CHALLENGES, CERTBOT_FOLDER
 from farmd.config.module.values import CertificateSource
 from farmd.host import systemd
-from farmd.modules.proxy import template
+from farmd.modules.proxy import holds, template
 from farmd.modules.proxy.certificates import (
     ProxyCertificate,
     covered_hosts,
@@ -35,6 +35,8 @@ from farmd.modules.proxy.template import (
     CHALLENGES,
     CONFIG_FILE,
     FIRST_CHOICES,
+    HOLD_SCRIPT,
+    HOLDS,
     HOSTS,
     LISTED,
     NO_RETRY_LIST,
@@ -65,11 +67,16 @@ class ProxyFiles:
     """The sites' host names that are redirected to HTTPS."""
     name_filters: Mapping[str, Sequence[str]] = field(default_factory=dict)
     """By the name of a certificate in `links`, the host names for which it is served, unless those are all it has."""
+    held: frozenset[str] = frozenset()
+    """The backends of the sites that have a hold file."""
 
     @property
     def maps(self) -> dict[str, Mapping[str, str]]:
         """The entries of HAProxy's maps that follow from these files and change without a reload, by map."""
-        return {CHALLENGES: self.challenges, SECURE_HOSTS: dict.fromkeys(sorted(self.secure_hosts), LISTED)}
+        listed = {SECURE_HOSTS: self.secure_hosts, HOLDS: self.held}
+        return {CHALLENGES: self.challenges} | {
+            name: dict.fromkeys(sorted(keys), LISTED) for name, keys in listed.items()
+        }
 
 
 def certbot_certificates() -> list[Path]:
@@ -97,7 +104,8 @@ def _module_certificates(site: ProxySite) -> list[ProxyCertificate]:
 
 def settings_digest(site: ProxySite) -> bytes:
     """Return a digest of the settings of the proxy `site` that take a reload to change."""
-    return hashlib.sha256(repr((template.render(site, {}, ""), site.settings.no_retry, site.hosts)).encode()).digest()
+    settings = (template.render(site, {}, ""), site.settings.no_retry, site.hosts)
+    return hashlib.sha256((repr(settings) + (holds.SCRIPT if site.hosts else "")).encode()).digest()
 
 
 def find(site: ProxySite, certificates: Sequence[ProxyCertificate] | None = None, settings: bytes = b"") -> ProxyFiles:
@@ -184,6 +192,7 @@ def _write_all(folder: Path, site: ProxySite, files: ProxyFiles, routings: Routi
         new.replace(folder / name)
     entries = [" ".join([name, *files.name_filters.get(name, ())]) for name in files.links if name.endswith(".pem")]
     _replace(folder / CERTIFICATE_LIST, "".join(f"{entry}\n" for entry in entries))
+    _replace(folder / HOLD_SCRIPT, holds.SCRIPT)
     _replace(folder / HOSTS, _map_text(site.hosts))
     _replace(folder / NO_RETRY_LIST, "".join(f"{prefix}\n" for prefix in site.settings.no_retry))
     for link in folder.glob("certificate*"):

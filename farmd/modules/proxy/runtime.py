@@ -16,6 +16,7 @@ from farmd.modules.proxy import template
 from farmd.modules.proxy.template import (
     CHALLENGES,
     FIRST_CHOICES,
+    HOLDS,
     NO_ADDRESS,
     SECURE_HOSTS,
     SOCKET,
@@ -32,7 +33,7 @@ _GOOD_STATUSES = ("hrsp_1xx", "hrsp_2xx", "hrsp_3xx", "hrsp_4xx")
 _LOST = ("hrsp_5xx", "econ", "eresp")
 _COLUMNS = ("addr", "status", "uweight", "scur", "stot", "rtime", "wredis", "bin", "bout", *_GOOD_STATUSES, *_LOST)
 """The columns of `show stat` that farmd reads. None of them changes while a server is idle."""
-_MAPS = (FIRST_CHOICES, CHALLENGES, SECURE_HOSTS)
+_MAPS = (FIRST_CHOICES, CHALLENGES, SECURE_HOSTS, HOLDS)
 _SERVER = re.compile(r"id[0-9]+")
 _HAS_STATUS = re.compile(r" meth=\d+ status=[2-5]\d\d ")
 _FIRST_GET = re.compile(

@@ -29,6 +29,9 @@ HOSTS = "hosts.map"
 """For each host name, the backend of its requests."""
 SECURE_HOSTS = "secure-hosts.map"
 """The host names that are redirected to HTTPS."""
+HOLDS = "holds.map"
+"""The sites, by the backends of their requests, that may have a hold file. See `farmd.modules.proxy.holds`."""
+HOLD_SCRIPT = "hold.lua"
 BLOCKED = "blocked.map"
 PASSING = "passing.map"
 """The networks that pass although a block contains them: the nodes, and those that a person has allowed."""
@@ -51,7 +54,7 @@ _SLOTS = 16
 _SITE_SLOTS = 4
 """The same for a site. There may be many, and farmd reads each server's counters every second."""
 _LEAST_CLIENT_TIMEOUT_MS = 75_000
-_ACME = "/.well-known/acme-challenge/"
+ACME_PATH = "/.well-known/acme-challenge/"
 
 _TEXT = """\
 # farmd writes this file. Change it with `farmctl module edit {module}`.
@@ -66,7 +69,7 @@ global
     hard-stop-after 1h
     # The headers of a request or an answer must fit. Web servers and browsers take more than HAProxy's 16 KB.
     tune.bufsize 65536
-    tune.http.maxhdr 500
+    tune.http.maxhdr 500{load_script}
 
 defaults
     mode http
@@ -100,7 +103,7 @@ frontend site
 {forwarded}{refuse_blocked}
     http-request set-header X-Forwarded-For %[src]
     http-request set-header X-Real-IP %[src]{find_site}
-{redirects}
+{redirects}{hold}
     http-request set-var(txn.first) rand({draws}),concat(,txn.farmd_draw),map({first_choices},own){if_drawn}{more_rules}
     default_backend {default_backend}
 {frontend_lines}
@@ -155,6 +158,10 @@ _FIND_SITE = f"""
     http-request set-var(txn.farmd_site) var(txn.farmd_host),map({HOSTS})
     http-request set-var(txn.farmd_draw) var(txn.farmd_site) if {{ var(txn.farmd_site) -m beg site. }}
     acl farmd_secure var(txn.farmd_host),map({SECURE_HOSTS}) -m found"""
+_HOLD = f"""
+    # After a reload, nobody updates the map of the old process.
+    acl farmd_held var(txn.farmd_site,application),map({HOLDS}) -m found
+    http-request lua.farmd_hold "{{folder}}" if farmd_held || {{{{ stopping }}}}"""
 _TO_HTTPS = """
     acl farmd_plain req.hdr(x-forwarded-proto) -m str http
     http-request redirect prefix https://%[var(txn.farmd_host)]{port} code 301 if farmd_secure farmd_plain METH_GET
@@ -243,6 +250,11 @@ class ProxySite:
         return {host: ProxyBackends.of(upstream).requests for upstream in self.upstreams for host in upstream.hosts}
 
     @property
+    def holds_folder(self) -> Path:
+        """The folder of the hold files. Only root may enter `folder`."""
+        return self.folder.parent.with_name("holds") / self.module
+
+    @property
     def needs_certificate(self) -> bool:
         """Whether the proxy cannot run without a certificate. With sites it can: they get theirs through it."""
         is_only_tls = all(port in HTTPS_PORTS for _, port in self.binds)
@@ -318,12 +330,14 @@ def render(site: ProxySite, routings: Routings, digest: str, *, has_certificates
         backends="\n".join(backends if default else [*backends, _NOT_FOUND_BACKEND]),
         binds="\n".join(binds),
         alive=ALIVE_PATH,
-        acme=_ACME,
+        acme=ACME_PATH,
         challenges=CHALLENGES,
         forwarded="\n".join(f"    {line}" for line in _forwarded_rules(settings.trusted_proxies)),
         refuse_blocked=_REFUSE_BLOCKED if settings.trusted_proxies else "",
         find_site=_site_rules(site),
         redirects=redirect_rules(),
+        load_script=f"\n    lua-load {HOLD_SCRIPT}" if site.hosts else "",
+        hold=_HOLD.format(folder=site.holds_folder) if site.hosts else "",
         draws=DRAWS,
         first_choices=FIRST_CHOICES,
         if_drawn=f" unless {{ req.cook({settings.cookie}) -m found }}" if settings.cookie else "",
@@ -399,12 +413,13 @@ def _server_lines(
     take them all out. With the backend `tracked`, each server has the state of its namesake there instead.
     """
     block = _SLOTS if upstream.is_default else _SITE_SLOTS
+    sooner = " downinter 250ms" if upstream.hosts else ""  # Held requests wait for the first good check.
     lines = []
     for node in map(NodeId, range(block * (max(site.addresses) // block + 1))):
         name = server_name(node)
         address = site.addresses.get(node, NO_ADDRESS) if routing else NO_ADDRESS
         words = ["server", name, f"{address}:{port}"]
-        words += [f"track {tracked}/{name}"] if tracked else ["check inter 1s fall 2 rise 1"]
+        words += [f"track {tracked}/{name}"] if tracked else [f"check inter 1s{sooner} fall 2 rise 1"]
         words += [f"cookie {name}"] if site.settings.cookie else []
         if routing and node in routing.weights:
             words.append(f"weight {routing.weights[node]}")

@@ -64,8 +64,8 @@ class AskedCluster:
     view: FarmStatus
     """The status whose members and shares count."""
     services: Mapping[str, Serving]
-    new_modules: frozenset[str] = frozenset()
-    """The modules that a running operation is setting up. They count as stopped, and their problems as none."""
+    excused: frozenset[str] = frozenset()
+    """The modules that a running operation is setting up, or has suspended. Their problems count as none."""
 
     @property
     def is_complete(self) -> bool:
@@ -92,7 +92,7 @@ class AskedCluster:
                 subject = problem["subject"]
                 probed = {rule["group"] for rule in self.view["rules"] if is_about_rule(problem, rule)}
                 services = tuple(subject["services"] or sorted(probed))
-                if not self.is_being_set_up(services):
+                if not self.are_excused(services):
                     whole = Subject(tuple(subject["nodes"] or [node]), services, subject["resource"])
                     yield self.without_guess(ObservedFinding(problem, whole, node))
 
@@ -118,9 +118,9 @@ class AskedCluster:
         known = REPLICA_WITHOUT_PEER(mirror=service.name, server=node, other=unasked[0])
         return replace(ObservedFinding.of(known), reporter=node)
 
-    def is_being_set_up(self, services: Collection[str]) -> bool:
-        """Return whether there are `services`, and a running operation is setting all of them up."""
-        return bool(services) and self.new_modules.issuperset(services)
+    def are_excused(self, services: Collection[str]) -> bool:
+        """Return whether there are `services`, and all of them are `excused`."""
+        return bool(services) and self.excused.issuperset(services)
 
 
 def read_cluster(status: FarmStatus, others: Mapping[str, FarmStatus | str]) -> AskedCluster:
@@ -142,7 +142,12 @@ def read_cluster(status: FarmStatus, others: Mapping[str, FarmStatus | str]) -> 
     for service in serving(view, statuses):
         is_new = service.name in new_modules
         services[service.name] = Serving(service.name, [], True, [], {}, {}) if is_new else service
-    return AskedCluster(statuses, view, services, new_modules)
+    suspended: set[str] = set()
+    if any(node_status.get("maintenance") for node_status in statuses.values()):
+        from farmd.status.diagnosis.maintenance import with_maintenance  # Seldom needed.
+
+        services, suspended = with_maintenance(services, statuses)
+    return AskedCluster(statuses, view, services, new_modules | suspended)
 
 
 def view_of(statuses: Mapping[str, FarmStatus]) -> FarmStatus:

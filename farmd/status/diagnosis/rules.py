@@ -61,7 +61,7 @@ def not_serving(cluster: AskedCluster) -> Iterator[ObservedFinding]:
     """
     for node, status in () if is_explained(cluster.view) else cluster.statuses.items():
         for finding in _not_serving(status):
-            if not cluster.is_being_set_up(finding.subject.services):
+            if not cluster.are_excused(finding.subject.services):
                 yield cluster.without_guess(replace(ObservedFinding.of(finding, node), reporter=node))
 
 

@@ -44,6 +44,7 @@ class Serving:
     """The ports at which no node answers, if others work."""
     client_findings: Sequence[Finding] = ()
     """The findings that only the traffic of several nodes together shows."""
+    is_in_maintenance: bool = False
 
 
 def serving(view: FarmStatus, statuses: Mapping[str, FarmStatus]) -> Iterator[Serving]:
@@ -78,6 +79,13 @@ def _count_applications(name: str, statuses: Mapping[str, FarmStatus]) -> int:
     return len({proxy["application"] for proxy in proxies if proxy["module"] == name})
 
 
+def _fronts_maintenance(name: str, statuses: Mapping[str, FarmStatus]) -> bool:
+    """Return whether the service `name` is a proxy that holds requests or shows a maintenance page, or just did."""
+    modules = {entry["module"] for status in statuses.values() for entry in status.get("maintenance", ())}
+    proxies = (proxy for status in statuses.values() for proxy in status.get("proxies", ()))
+    return any(proxy["module"] == name and proxy["application"] in modules for proxy in proxies)
+
+
 def is_about_rule(problem: ProblemData, rule: RuleData) -> bool:
     """Return whether `problem` is a failed probe of the VIP, protocol and port of `rule`."""
     values = problem.get("values", {})
@@ -102,7 +110,8 @@ def _of_group(
     running = [member for member in members if _runs(name, member, view, statuses.get(member["name"]))]
     clients = proxied_requests(name, statuses) or ServiceClients(name, statuses)
     # One site may have all requests of a proxy. Its failures are its own, and say nothing about the others.
-    is_shared = _count_applications(name, statuses) > 1
+    is_excused = _fronts_maintenance(name, statuses)
+    is_shared = is_excused or _count_applications(name, statuses) > 1
     if not running and clients.are_served:
         running = [member for member in members if _is_last_resort(name, member, modules.get(member["name"]))]
     elif not (running or clients.all_fail):
@@ -127,7 +136,9 @@ def _of_group(
         replicas=replicas,
         dead_ports=[] if dead == rules else list(dict.fromkeys(f"{rule['ports']}/{rule['protocol']}" for rule in dead)),
         client_findings=[
-            finding for finding in clients.findings() if not (is_shared and CLIENTS_GET_ERRORS.matches(finding))
+            finding
+            for finding in (() if is_excused else clients.findings())
+            if not (is_shared and CLIENTS_GET_ERRORS.matches(finding))
         ],
     )
 

@@ -175,7 +175,8 @@ def _node_state(
     if node in service.if_fails:
         return NodeStanding.STANDBY
     is_stopped = any(module["name"] == service.name and not module["wanted"] for module in status.get("modules", ()))
-    return NodeStanding.STOPPED if is_stopped or service.state is ServiceState.STOPPED else NodeStanding.IDLE
+    is_stopped = is_stopped or service.state in (ServiceState.STOPPED, ServiceState.MAINTENANCE)
+    return NodeStanding.STOPPED if is_stopped else NodeStanding.IDLE
 
 
 def _state_for_cause(cause: ProblemCause, *, serves: bool) -> NodeStanding | None:

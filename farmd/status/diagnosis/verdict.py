@@ -34,7 +34,7 @@ RISK_WARNINGS = (NO_TIEBREAKER, ONE_VOTER, NO_AUTOMATIC_FAILOVER, STANDBY_TEST_F
 
 
 class ServiceState(StrEnum):
-    """The verdict on a service: served, at risk, down, or stopped."""
+    """The verdict on a service: served, at risk, down, stopped, or in maintenance."""
 
     SERVED = "served"
     AT_RISK = "at-risk"
@@ -42,6 +42,8 @@ class ServiceState(StrEnum):
     DOWN = "down"
     STOPPED = "stopped"
     """People have stopped it everywhere."""
+    MAINTENANCE = "maintenance"
+    """The proxies hold its requests or show its maintenance page, on purpose."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,6 +121,9 @@ class HealthJudge:
 
     def judge(self, service: Serving) -> tuple[ServiceState, ObservedFinding | None, Mapping[str, ServiceFate]]:
         """Return (state, gravest problem or None, effect of each node's failure by node name) for `service`."""
+        if service.is_in_maintenance and (service.nodes or service.is_stopped):
+            if_fails = fates(service, self._cluster.view, self.needed_voters, has_fault=False)
+            return ServiceState.MAINTENANCE, None, if_fails
         if service.is_stopped and not service.nodes:
             return ServiceState.STOPPED, None, {}
         faults = [fault for fault in (*self._errors, *self._not_serving, *self._risks) if self._affects(fault, service)]

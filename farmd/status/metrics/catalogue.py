@@ -47,7 +47,7 @@ _SPECS = (
     _gauge(
         "farm_service_state",
         ("service", "state"),
-        "1 for the cluster's verdict on a service (served, at-risk, down or stopped), 0 for the others.",
+        "1 for the cluster's verdict on a service (served, at-risk, down, stopped or maintenance), 0 for the others.",
     ),
     _gauge(
         "farm_service_survives_failure",

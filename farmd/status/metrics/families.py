@@ -155,7 +155,7 @@ def _verdict(health: ClusterDiagnosis) -> Samples:
     yield "farm_verdict_sources", (), sources if health.view["lease"]["valid"] else 0
     for service in health.services:
         yield from _one_of("farm_service_state", (service.name,), ServiceState, service.state)
-        if service.state is not ServiceState.STOPPED:
+        if service.state not in (ServiceState.STOPPED, ServiceState.MAINTENANCE):
             survives = bool(service.nodes) and all(outcome.goes_on for outcome in service.if_fails.values())
             yield "farm_service_survives_failure", (service.name,), survives and not health.needed_voters
     yield from (("farm_cause", labels, 1) for labels in sorted(set(_cause_labels(health.causes))))

@@ -37,6 +37,8 @@ UNCHECKED = "unchecked"
 """In the data of a guest that takes its clients: it has no check of its own, so it may still be booting."""
 ON_PURPOSE = "on_purpose"
 """In the data of a module that gives its clients away: it was stopped, and has not failed."""
+SUSPENDED = "suspended"
+"""In the data of a module that gives its clients away: a maintenance stops it on all nodes, which is no story."""
 FAILURES = (
     ModuleEventType.TAKES_OVER,
     ModuleEventType.HANDS_OVER,
@@ -179,7 +181,7 @@ class StoryBook:
         if self._is_part_of_first_start(moment):
             return
         is_command = moment.kind.endswith("_requested")
-        leaves = moment.kind == ModuleEventType.SHARE and not moment.serves
+        leaves = moment.kind == ModuleEventType.SHARE and not moment.serves and not moment.data.get(SUSPENDED)
         for draft in self._open:  # A takeover right after a swap or a trial is a failure, and its own story.
             draft.is_over |= draft.kind in (ModuleEventType.SWAP_REQUESTED, ModuleEventType.TRIAL_REQUESTED) and (
                 draft.module,

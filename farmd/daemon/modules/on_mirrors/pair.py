@@ -40,6 +40,7 @@ from farmd.daemon.mirrors.promotion import Promotion, weigh_promotion
 from farmd.daemon.modules.add_and_remove.plan import no_failover_warning
 from farmd.daemon.modules.on_mirrors.layout import MirrorChange
 from farmd.daemon.modules.on_mirrors.mirror_starter import MIRROR_STARTS, MirrorStarter
+from farmd.daemon.modules.on_mirrors.move_holds import MoveAnnouncer
 from farmd.daemon.modules.on_mirrors.pair_clients import PairClients
 from farmd.daemon.modules.on_mirrors.replica import (
     BLANK,
@@ -158,6 +159,7 @@ class PrimaryStandby(Controller, Placement):
         self._policies = RestartPolicyRemover(supervisor, config.me.name, lambda: self.is_primary, emit)
         self.update = ApplicationUpdate(supervisor, mirrors.folder(mirror.name), emit)
         self._checkpoint = ApplicationCheckpoint(supervisor.config.services, self.wake)
+        self._announcer = MoveAnnouncer(config, engine, nodes, self.wake)
         self._shall_leave = False
         """Whether a switchover was requested, and waits until the application has written its data to the disk."""
         self._is_leaving = False
@@ -489,6 +491,8 @@ class PrimaryStandby(Controller, Placement):
         Return whether a command changed the mirror's role, or tried to, so that the next step should follow at once.
         """
         commands = self._machine.poll(time.monotonic(), self._after_checkpoint(await self._observe()))
+        stays = self.is_serving and self._machine.state is not PairState.HANDING
+        self._announcer.follow(is_leaving=self._is_leaving, is_primary=self.is_primary, stays=stays)
         self._supervisor.set_others_can_run(can=can_hand_over(self._seen))
         for command in commands:
             match command:
@@ -526,13 +530,14 @@ class PrimaryStandby(Controller, Placement):
         """Return the facts `seen` for the takeover machine, with a drain hidden until the application is ready to move.
 
         A drain or a requested switchover waits for the jobs of timers, and then for a checkpoint, in which the
-        application writes its memory to the disk. Afterwards the switchover is passed to the takeover machine, or
-        logged as refused if the peer no longer wants the module.
+        application writes its memory to the disk, and last for the proxies to hold the requests that need it.
+        Afterwards the switchover is passed to the takeover machine, or logged as
+        refused if the peer no longer wants the module.
         """
         self._is_leaving = self._shall_leave or (seen.drained and self.can_move)
         if not (self._shall_leave or seen.drained):
             self._checkpoint.forget()
-        elif seen.runs and can_hand_over(seen) and (seen.has_job or not self._checkpoint.is_over()):
+        elif seen.runs and can_hand_over(seen) and (seen.has_job or not self._is_ready_to_move()):
             return replace(seen, drained=False)
         elif self._shall_leave:
             self._shall_leave = False
@@ -542,6 +547,12 @@ class PrimaryStandby(Controller, Placement):
                 why = f"{self._peer.name} was drained, or the module was stopped there, before the handover"
                 self._emit_about(ModuleEventType.REFUSED, f"cannot hand over: {why}", why, {"verb": "swap"})
         return seen
+
+    def _is_ready_to_move(self) -> bool:
+        if not self._checkpoint.is_over():
+            return False
+        moving = [pair._supervisor.config.name for pair in self._with_followers()]
+        return not self._is_leaving or self._announcer.is_over(moving)
 
     async def _ask_for_handover(self) -> None:
         """Ask farmd on the other node to end the application and hand the module over.

@@ -84,6 +84,14 @@ class ModulePrerequisites:
             return None
         return self.sync_gate.without(others).why_closed(self._config.me.name)
 
+    def has_newest_release(self, application: str) -> bool:
+        """Return whether this node is sure to have the newest release of `application`, or that has no releases.
+
+        Just after a boot, nothing says yet that the release is stale.
+        """
+        others = [shared.path for shared in self._config.shared if shared.application != application]
+        return len(others) == len(self._config.shared) or self.sync_gate.without(others).is_open
+
     async def _lack(self, module: ModuleConfig) -> WaitReason:
         """Return the first thing that `module` lacks on this node. Only a reason with a remedy needs a person."""
         if (module.packages or module.proxy) and self.is_installing():

@@ -142,6 +142,21 @@ class ProxiedApplication:
                     node_data["answering"] = min(answering, node_data["waiting"])
         return data
 
+    @property
+    def waiting(self) -> int:
+        """The number of requests that HAProxy has passed on, and that have not ended, without streams."""
+        return sum(server.waiting for server in self._servers.values())
+
+    def routes_to(self) -> set[str]:
+        """Return the nodes to which HAProxy would send a request; none while it has none for the static files."""
+        nodes: set[str] = set()
+        for servers in (self._servers, self._static_servers) if self.upstream.static else (self._servers,):
+            usable = [node for node, server in servers.items() if not (server.is_disabled or server.is_down)]
+            if not usable:
+                return set()
+            nodes.update(self._names[node] for node in usable if node in self._names)
+        return nodes
+
     async def _is_frozen(self, node: NodeId) -> bool:
         """Return whether `node` says that a service which this application may need cannot run.
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from ipaddress import ip_address
@@ -41,8 +41,9 @@ from farmd.model.network.rules import Protocol
 from farmd.model.runtime.events import EventType
 from farmd.modules.proxy import files, runtime
 from farmd.modules.proxy.certificates import ProxyCertificate, covered_hosts, expiry_findings
+from farmd.modules.proxy.holds import RequestHold, write_holds
 from farmd.modules.proxy.runtime import ProxyReading
-from farmd.modules.proxy.template import SECURE_HOSTS, ProxySite, Routings
+from farmd.modules.proxy.template import HOLDS, SECURE_HOSTS, ProxySite, Routings
 
 _BUSY_S = 0.25
 _VIEW_S = 2.0
@@ -77,6 +78,15 @@ class _Retries:
         self._due_s = monotonic() + _RETRY_PAUSES_S[min(self._count, len(_RETRY_PAUSES_S) - 1)]
 
 
+@dataclass(frozen=True, slots=True)
+class SiteRequests:
+    """What this node's running proxies do with the requests of one application. See `NodeMaintenanceData`."""
+
+    are_held: bool
+    waiting: int
+    routes_to: list[str] | None
+
+
 class ModuleProxy:
     """One module's HAProxy. Its files always say what its process was told, so a reload or a restart loses nothing."""
 
@@ -91,6 +101,9 @@ class ModuleProxy:
         self.outdated = ""
         """Why HAProxy lacks its newest settings."""
         self._me = config.me.name
+        self._modules = config.modules
+        self._holds: Mapping[str, RequestHold] | None = None
+        """What the hold files say; None if that is not known."""
         self._settings_digest = files.settings_digest(self.site)
         self._view: View | None = None
         self._reading: ProxyReading | None = None
@@ -115,8 +128,8 @@ class ModuleProxy:
         for application in self.applications:
             application.follow(view, lost)
 
-    async def step(self) -> bool:
-        """Read HAProxy's counters, and update its servers and files. Return whether it has requests."""
+    async def step(self, holds: Mapping[str, RequestHold]) -> bool:
+        """Read HAProxy's counters, and update its servers, files and `holds`. Return whether it has requests."""
         is_busy = False
         self._is_running = False
         with suppress(OSError):  # Its module's checks look after a HAProxy that does not answer.
@@ -125,6 +138,7 @@ class ModuleProxy:
         routings = self._routings()
         if self._files is None or monotonic() >= self._files_due_s:
             self._files = self._without_early_redirects(await self._find_files())
+        self._files = replace(self._files, held=await self._write_holds(holds))
         if self._is_running and (reading := self._reading):
             commands = runtime.commands_for(self.site, reading, routings, self._files.maps)
             await runtime.ask(self.site, commands)
@@ -135,11 +149,11 @@ class ModuleProxy:
                 self._record_reading(await runtime.read(self.site))
         return is_busy
 
-    async def install(self) -> None:
+    async def install(self, holds: Mapping[str, RequestHold]) -> None:
         """Write all of HAProxy's files anew, for its start. Raises FarmError and OSError."""
         self._certificates_due_s = -inf
         self._installed = None
-        self._files = await self._find_files()
+        self._files = replace(await self._find_files(), held=await self._write_holds(holds))
         self._secure_from_s = dict.fromkeys(self._files.secure_hosts, -inf)
         await self._write_files(self._files, self._routings())
 
@@ -167,6 +181,21 @@ class ModuleProxy:
     def running_applications(self) -> list[ProxiedApplication]:
         """Return the applications that stand behind a HAProxy which runs and answers; none otherwise."""
         return self.applications if self._is_running else []
+
+    def is_holding(self, application: ProxiedApplication) -> bool:
+        """Return whether HAProxy passes no new request on to `application`, by its last reading."""
+        is_listed = self._reading is not None and application.backends.requests in self._reading.maps[HOLDS]
+        return is_listed and application.upstream.module in (self._holds or ())
+
+    async def _write_holds(self, holds: Mapping[str, RequestHold]) -> frozenset[str]:
+        """Write the hold files if `holds` have changed, and return the backends that should have one."""
+        if holds != self._holds:
+            self._holds = None
+            with suppress(OSError):  # The routing must go on. The next step tries again.
+                await asyncio.to_thread(write_holds, self.site, holds, self._modules)
+                self._holds = holds
+        held = (each for each in self.applications if each.upstream.hosts and each.upstream.module in holds)
+        return frozenset(application.backends.requests for application in held)
 
     def _record_reading(self, reading: ProxyReading) -> bool:
         """Pass HAProxy's counters in `reading` to each application, and return whether any of them has requests."""
@@ -273,6 +302,8 @@ class NodeProxies(Controller):
             ApiRoute("/v1/proxies", "ProxyList", self._list),
             ApiRoute("/v1/proxies/stalls", "StalledGroups", self._stalls),
         )
+        self.hold_sources: list[Callable[[], Mapping[str, RequestHold]]] = []
+        """Each returns the modules whose requests it wants held. Call `wake` after a change."""
         self._engine = engine
         self._nodes = nodes
         self._me = config.me.name
@@ -310,7 +341,7 @@ class NodeProxies(Controller):
             return StepResult(self._settings_findings, again_s=_UNPROXIED_S if self._settings_findings else UNTIL_WOKEN)
         async with self._lock:
             await self._follow_view()
-            are_busy = [await proxy.step() for proxy in self._proxies.values()]
+            are_busy = [await proxy.step(self._holds()) for proxy in self._proxies.values()]
         findings = [finding for proxy in self._proxies.values() for finding in proxy.findings()]
         return StepResult(
             [*findings, *self._settings_findings], self._data(), to_next(_BUSY_S if any(are_busy) else 1.0)
@@ -327,7 +358,32 @@ class NodeProxies(Controller):
         if module in self._proxies:
             async with self._lock:
                 await self._follow_view()
-                await self._proxies[module].install()
+                await self._proxies[module].install(self._holds())
+
+    async def requests_of(self, module: str) -> SiteRequests:
+        """Bring the proxies up to date with the view and the holds, and return what they do for the site `module`."""
+        self._view_due_s = -inf
+        await self.poll()
+        async with self._lock:  # During a step, no proxy counts as running.
+            fronts = [
+                (proxy, application)
+                for proxy in self._proxies.values()
+                for application in proxy.running_applications()
+                if application.upstream.hosts and application.upstream.module == module
+            ]
+        routes = [application.routes_to() for _, application in fronts]
+        nodes = sorted(set().union(*routes)) if all(routes) else []
+        return SiteRequests(
+            are_held=all(proxy.is_holding(application) for proxy, application in fronts),
+            waiting=sum(application.waiting for _, application in fronts),
+            routes_to=nodes if fronts else None,
+        )
+
+    def _holds(self) -> dict[str, RequestHold]:
+        holds: dict[str, RequestHold] = {}
+        for source in self.hold_sources:
+            holds |= {module: hold.joined(holds.get(module)) for module, hold in source().items()}
+        return holds
 
     def hosts_without_certificate(self) -> dict[str, str]:
         """Return the module of each host name for which a running proxy lacks a certificate."""

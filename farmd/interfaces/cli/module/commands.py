@@ -6,6 +6,7 @@ from __future__ import annotations
 import sys
 import time
 from dataclasses import replace
+from enum import StrEnum
 from typing import Annotated, Any
 
 import typer
@@ -137,6 +138,25 @@ def roll(
         module, script, arguments, restarts, within_seconds=within, check_timeout_seconds=check_timeout, force=force
     )
     session.follow(follower.start(session, "roll", order))
+
+
+class Switch(StrEnum):
+    """The argument of a command that switches something."""
+
+    ON = "on"
+    OFF = "off"
+
+
+@verb()
+def maintenance(
+    session: Session, module: ModuleArgument, switch: Annotated[Switch, typer.Argument(metavar="on|off")]
+) -> None:
+    """Show an application's visitors a maintenance page, on all nodes, or end that.
+
+    They get status 503, and the release's own maintenance.html if it has one. Static files are still served, and the
+    application's processes go on.
+    """
+    session.print_answer(session.client().set_maintenance(module, on=switch is Switch.ON))
 
 
 @verb(any_node=True)

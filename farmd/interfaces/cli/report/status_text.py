@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 STATE_COLOURS = {
     **dict.fromkeys(("UP", "served"), "green"),
-    **dict.fromkeys(("DRAINING", "DRAINED", "JOINING", "LEFT", "UNHEARD", "at-risk"), "yellow"),
+    **dict.fromkeys(("DRAINING", "DRAINED", "JOINING", "LEFT", "UNHEARD", "at-risk", "maintenance"), "yellow"),
     **dict.fromkeys(("UNFIT", "FAILED", "UNSEEN", "down"), "red"),
 }
 _FIGURES = ("REQ/s", "BYTE/s", "TIME", "ERR", "CONNECTIONS", "WEIGHT", "SHARE")

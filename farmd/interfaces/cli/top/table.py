@@ -19,7 +19,7 @@ _STATE_STYLES = {
     **dict.fromkeys(("down", "faulty", "failed", "unseen", "unfit"), "bold red"),
     **dict.fromkeys(("at-risk", "slow", "behind"), "bold yellow"),
     **dict.fromkeys(("idle", "stopped"), "dim"),
-    "standby": "cyan",
+    **dict.fromkeys(("standby", "maintenance"), "cyan"),
 }
 _GRAPH_STYLES = {"slow": "yellow", "faulty": "red", "failed": "red"}
 BARS = "▁▂▃▄▅▆"

@@ -102,6 +102,8 @@ def _who_serves(seen: Seen) -> Statement:
     if not seen.health.is_healthy:
         says = say("overview.risky", names=abbreviated_list(risky)) if risky else say("overview.running")
         return Statement("served", "warn", says, say("overview.unhealthy", why=seen.health.summary))
+    if closed := titles(seen, ServiceState.MAINTENANCE):
+        return Statement("ready", "", say("overview.maintenance", names=abbreviated_list(closed)), detail)
     if risky:
         detail += f" {say('overview.risky', names=abbreviated_list(risky))}."
     if slow := {

@@ -24,11 +24,12 @@ from farmd.status.diagnosis.outcomes import takes_over
 _VARIANTS = {
     "undrain": ("alone",),
     "drill": ("standby",),
+    "maintenance": ("on",),
     "mirror-verify": ("repair",),
     "configure": ("revision", "third_vote"),
 }
 """The fields with which a change has other words: `[order]` in texts.toml has them as `CHANGE_FIELD`."""
-_IN_EACH_PLAN = ("member", "module", "name", "user", "node", "weight", "based_on", "third_vote")
+_IN_EACH_PLAN = ("member", "module", "name", "user", "node", "weight", "based_on", "third_vote", "on")
 """The fields that the plan, or the page's own field, shows anyway."""
 _FORCE = (("force",),)
 

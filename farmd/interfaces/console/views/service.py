@@ -60,6 +60,8 @@ def _serving_statement(seen: Seen, health: ServiceVerdict, cells: dict[str, Tile
 
     `health` is the service's verdict, and `cells` its cells on the overview's board, by node name.
     """
+    if health.state is ServiceState.MAINTENANCE:
+        return Statement("ready", "", say("module.maintenance"), say("module.maintenance_detail"))
     if not health.nodes and health.state is ServiceState.AT_RISK:
         return Statement("ready", "warn", seen.sentence(health.why))
     if not (serving := health.nodes):
