@@ -28,7 +28,7 @@ _RESPONSES = "farm_service_response_duration_seconds"
 _SOURCES = "farm_verdict_sources{@}"
 _BELIEVED = f"and on (job, instance) ({_SOURCES} == on (farm) group_left () max by (farm) ({_SOURCES}))"
 """Keeps what the nodes say that know most. One that is cut off would call everything down."""
-_SERVICE_COLOURS = {"served": "green", "stopped": "blue", "at-risk": "orange", "down": "red"}
+_SERVICE_COLOURS = {"served": "green", "maintenance": "blue", "stopped": "blue", "at-risk": "orange", "down": "red"}
 _MEMBER_COLOURS = {
     "up": "green",
     **dict.fromkeys(("draining", "drained", "left"), "blue"),

@@ -18,6 +18,7 @@ nav:
   - Sites:
       - how-to/application.md
       - how-to/application-database.md
+      - how-to/maintenance.md
       - how-to/deploy.md
       - how-to/proxy.md
       - how-to/uploads.md

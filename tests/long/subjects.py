@@ -25,7 +25,7 @@ _BALANCING = "sim/balancing/* metrics/* lab/balancing* lab/deploy servers/sites 
 _MODULES = (
     "sim/joint/* lab/deploy lab/kubernetes_* lab/light lab/module* lab/patroni lab/provider_ip lab/routed "
     "servers/catalogue servers/command_checks servers/modules servers/ocf servers/safekit servers/services "
-    "servers/sites servers/wordpress"
+    "servers/sites servers/wordpress servers/maintenance"
 )
 _DATABASES = (
     "servers/adding servers/database servers/deciding servers/footprint servers/fronted servers/growth "

@@ -70,7 +70,7 @@ class ApplicationMaintenance(Controller):
         self.routes = (
             ApiRoute(_LIST, "Maintenances", self._give),
             ApiRoute(_LIST, "Operation", self._take, "POST", is_command=False),
-            ApiRoute(_LIST + "/{application}", "NodeMaintenance", self._progress_here),
+            ApiRoute("/v1/maintenance/{application}", "NodeMaintenance", self._progress_here),
             ApiRoute(suspension, "Suspension", self._progress),
             ApiRoute(suspension, "Operation", self._set_phase, "PUT", is_command=False),
             ChangeRoute(

@@ -132,6 +132,8 @@ class _LocalTimer:
     """Why its times are not known."""
     has_news: bool = True
     """Whether this node and the others may know different runs."""
+    suspended_s: int | None = None
+    """The first time that has come during a maintenance. The times from then on are not missed, but get one run."""
 
     def is_waiting(self, wall_s: float) -> bool:
         """Return whether a run is open anywhere, or its time has come at `wall_s`."""
@@ -264,6 +266,11 @@ class ModuleTimers(Controller):
             timer.unscheduled = ""
         except FarmError as error:
             timer.due, timer.unscheduled = DueTimes(), error.cause
+        if timer.due.latest_s is not None:
+            if timer.supervisor.machine.is_suspended:
+                timer.suspended_s = timer.due.first_s
+            if timer.due.first_s == timer.suspended_s:
+                timer.due = DueTimes(timer.due.latest_s, timer.due.latest_s)
 
     async def _run_due(self) -> None:
         """Tell the other nodes the news, claim the times that have come, and start their jobs. Raises OSError."""

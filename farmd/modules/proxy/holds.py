@@ -5,8 +5,8 @@ The map `HOLDS` names the sites whose requests go to a Lua action, so all others
 while the site's *hold file* exists. A file, unlike a map, also reaches the old process after a reload, and its
 deadline passes without farmd.
 
-HAProxy has nothing else that waits for an event: `inspect-delay` ends when a body fills the buffer, and a server's
-queue is emptied with 503s when the server goes down.
+`inspect-delay` would not do: it ends when a body fills the buffer. Nor would a server's queue, because a request gets
+503 at once if all servers are down.
 """
 
 from __future__ import annotations

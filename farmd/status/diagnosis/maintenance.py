@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 from farmd.base.findings.catalogue.maintenance import MAINTENANCE_OVERRUN
 from farmd.base.findings.finding import Finding
 from farmd.model.maintenance import MaintenancePhase
-from farmd.status.diagnosis.applications import jobs_modules
 from farmd.status.diagnosis.serving import Serving
 
 if TYPE_CHECKING:
@@ -55,4 +54,7 @@ def _overrun(entry: MaintenanceData) -> Finding:
 
 
 def _modules_of(application: str, statuses: Mapping[str, FarmStatus]) -> set[str]:
-    return {application, *(module for module, whole in jobs_modules(statuses).items() if whole == application)}
+    modules = (
+        module for status in statuses.values() for module in status.get("modules", ()) if "application" in module
+    )
+    return {application, *(module["name"] for module in modules if module["application"]["name"] == application)}

@@ -64,9 +64,10 @@ urlpatterns = [
 class Ledger:
     """The project as the application `name`, in a folder of node1."""
 
-    def __init__(self, lab, name, host=""):
+    def __init__(self, lab, name, host="", timeout_s=10):
         """With a `host`, it is another project with the same pages, in HTTPS."""
         self.lab, self.name, self.folder, self.host = lab, name, f"/opt/{name}", host or f"{name}.example"
+        self._timeout_s = timeout_s
         self._connect = (
             partial(http.client.HTTPSConnection, context=tls.unchecked()) if host else http.client.HTTPConnection
         )
@@ -106,7 +107,7 @@ command = "gunicorn --threads 4 --bind 0.0.0.0:$PORT 'django.core.wsgi:get_wsgi_
         return netns.in_namespace(self.lab.plan.host("client1").namespace, lambda: self._get(path))
 
     def _get(self, path):
-        with contextlib.closing(self._connect(str(VIP), timeout=10)) as connection:
+        with contextlib.closing(self._connect(str(VIP), timeout=self._timeout_s)) as connection:
             try:
                 connection.request("GET", path, headers={"Host": self.host})
                 answer = connection.getresponse()

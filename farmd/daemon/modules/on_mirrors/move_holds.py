@@ -84,7 +84,7 @@ class MoveAnnouncer:
             await self._nodes.call_all("POST", _PATH, body, within_s=_PEERS_S, only=living)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class _Move:
     """A mirror module that is about to leave the node `primary`."""
 
@@ -92,6 +92,8 @@ class _Move:
     primary: str
     until_s: int
     """When the hold lapses, in seconds since 1970."""
+    has_stopped: bool = False
+    """It has had no clients since. It may come back to `primary`, if it does not start on its other node."""
 
 
 class MoveHolds(Controller):
@@ -107,7 +109,7 @@ class MoveHolds(Controller):
         proxies.hold_sources.append(self._request_holds)
 
     async def step(self) -> StepResult:
-        """End the hold for each module that serves on its other node, or has taken too long."""
+        """End the hold for each module that serves again, or has taken too long."""
         for name, move in list(self._moves.items()):
             if (time.time() >= move.until_s or await self._has_arrived(move)) and self._moves.get(name) is move:
                 del self._moves[name]
@@ -122,13 +124,14 @@ class MoveHolds(Controller):
         return holds
 
     async def _has_arrived(self, move: _Move) -> bool:
-        """Return whether another node has the clients of the moved module, and this node reaches it there."""
+        """Return whether the moved module has clients again, and this node reaches it there."""
         config, module, report = self._config, move.module, await self._engine.report()
         group = next((group.index for group in config.groups if group.name == module.name), None)
         if group is None or report.view is None or not (report.started and self._engine.goes_by_our_config(report)):
             return False
         owners = [node.name for node in config.nodes if report.view.weight(group, node.id)]
-        if not owners or move.primary in owners:
+        move.has_stopped |= move.primary not in owners
+        if not (owners and move.has_stopped):
             return False
         if module.site:
             return (await self._proxies.requests_of(module.name)).routes_to in (None, owners)

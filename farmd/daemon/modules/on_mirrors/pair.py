@@ -531,8 +531,8 @@ class PrimaryStandby(Controller, Placement):
 
         A drain or a requested switchover waits for the jobs of timers, and then for a checkpoint, in which the
         application writes its memory to the disk, and last for the proxies to hold the requests that need it.
-        Afterwards the switchover is passed to the takeover machine, or logged as
-        refused if the peer no longer wants the module.
+        Afterwards the switchover is passed to the takeover machine, or logged as refused if the peer no longer wants
+        the module.
         """
         self._is_leaving = self._shall_leave or (seen.drained and self.can_move)
         if not (self._shall_leave or seen.drained):

@@ -52,8 +52,9 @@ def status(
 
     Beneath each cause stand its consequences and the remedy. `farmctl help CODE` explains the code in brackets.
 
-    Each service is served, at-risk, down, or stopped by a person. It is down if no node answers at one of its ports,
-    or if nearly all its clients get errors. Its traffic is the mean of ten seconds; `farmctl top` shows it by node.
+    Each service is served, at-risk, down, stopped by a person, or in maintenance. It is down if no node answers at one
+    of its ports, or if nearly all its clients get errors. Its traffic is the mean of ten seconds; `farmctl top` shows
+    it by node.
     A node's percentage is its share of a service's new clients. SINCE is how long the answering node has seen a node in
     that state.
 
