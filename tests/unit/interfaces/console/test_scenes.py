@@ -13,6 +13,8 @@ import pytest
 from farmd.interfaces.console.texts import moment
 from farmd.interfaces.console.views import story as storypage
 from farmd.model.answers import ProblemData
+from farmd.model.maintenance import MaintenancePhase
+from farmd.modules.maintenance import Maintenance
 from tests.support.problems import made_up
 from tests.unit.interfaces.console.browsing import answers, hidden_fields, marked, words
 from tests.unit.interfaces.console.stage import Stage
@@ -48,6 +50,19 @@ async def test_three_answers_come_first(tmp_path: Path, scene: str, path: str, s
     site = Stage(tmp_path, scene)
     await site.sign_in("monitor")
     assert answers((await site.browse("GET", path))[1]) == said
+
+
+async def test_a_maintenance_is_named_and_can_be_ended(tmp_path: Path) -> None:
+    site = Stage(tmp_path, "calm")
+    entry = Maintenance("website", by_operation=False).changed(MaintenancePhase.CLOSED, 0).as_data(1)
+    for status in site.cluster.said.values():
+        status["maintenance"] = [entry]
+        status["proxies"] = [{"module": "proxy", "application": "website", "seconds": 10, "nodes": []}]
+    await site.sign_in("control")
+    assert answers((await site.browse("GET", "/"))[1])[0] == "In maintenance: website"
+    page = (await site.browse("GET", "/modules/website"))[1]
+    assert answers(page)[0] == "In maintenance"
+    assert "/order/maintenance?module=website&on:=false" in unescape(page)
 
 
 @pytest.mark.parametrize(

@@ -25,7 +25,8 @@ async def held_blog(release=None, more="", **options):
     """Yield the rig, and a function that sets the hold of its site `blog`."""
     text = f'[site]\nhosts = ["{HOST}"]\nport = {BLOG_PORT}\n{more}\n'
     if release:
-        text += f'[[shared]]\npath = "{release}"\n[[release]]\npath = "{release}"\nuser = "nobody"\nprepare_command = "true"\n'
+        text += f'[[shared]]\npath = "{release}"\n'
+        text += f'[[release]]\npath = "{release}"\nuser = "nobody"\nprepare_command = "true"\n'
     async with proxy_rig() as rig:
         rig.folder.chmod(0o755)
         async with rig.farmd(sites={"blog": text}, **options):

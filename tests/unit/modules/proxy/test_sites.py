@@ -139,7 +139,7 @@ async def test_twenty_idle_sites_take_one_question_to_haproxy(monkeypatch):
         monkeypatch.setattr(runtime, "ask", lambda site, lines: questions.append(lines) or ask(site, lines))
         async with rig.proxies._lock:
             questions.clear()
-            await rig.proxies._proxies["proxy"].step()
+            await rig.proxies._proxies["proxy"].step({})
             assert (len(list(filter(None, questions))), len(rig.proxies._data())) == (1, 20)
 
 
