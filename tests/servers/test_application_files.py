@@ -108,7 +108,13 @@ def test_a_standby_that_has_missed_a_release_never_serves_the_older_one(cluster)
     assert cluster.deploy(f"sed -i s/v1/v3/ site_/urls.py; {slow}").returncode == 0
     cluster.lab.power(standby, Power.ON)
     cluster.farm.wait("in sync", lambda: cluster.farm.status("node1")["mirrors"][0]["in_sync"], seconds=120)
-    assert is_refused(cluster.run("farmctl switchover notes --yes"), "switchover-standby-stopped")
+
+    def lacks_release():
+        process = cluster.run("farmctl switchover notes --yes")
+        assert process.returncode == 8
+        return "newest release" in process.stdout
+
+    cluster.farm.wait("the standby is in the cluster", lacks_release, seconds=60)
     cluster.lab.power("node1", Power.CUT)
     assert cluster.wait_page("/up").split()[:2] == ["v3", standby]
     cluster.lab.power("node1", Power.ON)

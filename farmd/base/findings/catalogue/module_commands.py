@@ -43,7 +43,7 @@ SWITCHOVER_NOT_PRIMARY = refusal(
 SWITCHOVER_STANDBY_AWAY = refusal(
     "switchover-standby-away",
     "module {module}",
-    "the mirror on {peer} does not answer",
+    "{peer} is not in the cluster, or its mirror does not answer",
     "The module stays here. Start {peer}, or see `farmctl status` there if it runs",
     runbook="switchover-refused",
 )

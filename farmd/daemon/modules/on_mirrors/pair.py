@@ -433,7 +433,8 @@ class PrimaryStandby(Controller, Placement):
         module, peer = self._supervisor.config.name, self._peer.name
         if replica.role is not ReplicaRole.PRIMARY:
             raise SWITCHOVER_NOT_PRIMARY.error(module=module, me=self._config.me.name, peer=peer)
-        if not replica.connected:
+        # After a boot, a replica may be in sync before its node is in the cluster.
+        if not replica.connected or (self._seen.in_view and not self._seen.peer_in_view):
             raise SWITCHOVER_STANDBY_AWAY.error(module=module, peer=peer)
         if not replica.in_sync:
             raise SWITCHOVER_NOT_IN_SYNC.error(module=module, peer=peer)
