@@ -75,6 +75,8 @@ class OperationRecord:
     """While it waits: the `what` of the operation just before it."""
     consent: Consent = _ASKED_BY_FARMCTL
     """What the person agreed to at its beginning."""
+    is_aside: bool = False
+    """It runs, but changes nothing for now, as during a build. It holds up only what has the same `subject`."""
 
     @property
     def subject(self) -> str:

@@ -140,9 +140,10 @@ class OperationBook:
 def ahead_of(record: OperationRecord, others: Iterable[OperationRecord]) -> list[OperationRecord]:
     """Return those of `others` that come before `record`: what runs, and then what was asked for earlier and waits.
 
-    An operation that has run before does not line up again.
+    An operation that has run before does not line up again. One that stands aside counts only for its own subject.
     """
     others = [other for other in others if other.ident != record.ident]
+    others = [other for other in others if not other.is_aside or other.subject == record.subject]
     earlier = [other for other in others if other.is_waiting and other.ident < record.ident and record.run == 1]
     return [other for other in others if other.is_running] + earlier
 
@@ -175,7 +176,7 @@ def holds_lock(record: OperationRecord, now_s: float, *, answers: bool, is_heard
 
 def next_run(record: OperationRecord, leader: str, now_s: float, **changes: Any) -> OperationRecord:
     """Return the record with which a new process on `leader` goes on with an operation, with further `changes`."""
-    fresh = replace(record, phase=OperationPhase.RUNNING, step="start", failure="", awaits_reboot=False)
+    fresh = replace(record, phase=OperationPhase.RUNNING, step="start", failure="", awaits_reboot=False, is_aside=False)
     return replace(fresh, leader=leader, run=record.run + 1, saves=0, deadline_s=now_s + STEP_S, **changes)
 
 

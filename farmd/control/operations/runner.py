@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -26,6 +27,7 @@ from farmd.control.operations.progress import (
     is_restarting,
     retry,
     uninterrupted,
+    wait,
 )
 from farmd.model.answers import FarmStatus, MemberData
 from farmd.model.operations import STEP_S, OperationPhase, OperationRecord
@@ -35,6 +37,7 @@ from farmd.model.runtime.callers import AccessRole
 
 OrderT = TypeVar("OrderT")
 StateT = TypeVar("StateT")
+ResultT = TypeVar("ResultT")
 
 StoreRecord = Callable[[OperationRecord], OperationRecord]
 """Saves a record, and returns it with any `request` of a person. See `OperationBook.save`."""
@@ -139,6 +142,23 @@ class Run(Generic[OrderT, StateT]):
                     nodes[:] = [node for node in nodes if node in members]
                 case dict(by_node):
                     setattr(state, name, {node: value for node, value in by_node.items() if node in members})
+
+    def aside(self, steps: Steps[ResultT]) -> Steps[ResultT]:
+        """Run `steps`, which change nothing, while other operations may go first. Then wait for the lock again.
+
+        After a failure in them the operation must end, so it needs a state without anything to undo.
+        """
+        if self.has_state:
+            return (yield from steps)
+        self.save(is_aside=True)
+        result = yield from steps
+
+        def has_lock() -> bool:
+            self.save(is_aside=False)
+            return not self.record.is_aside
+
+        yield from wait(has_lock, math.inf, what="another operation to end", every_s=_AGAIN_S, ignores=())
+        return result
 
     def stop_if_cancelled(self) -> None:
         """Raise KeyboardInterrupt if a person has cancelled or aborted the operation."""

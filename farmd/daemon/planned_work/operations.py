@@ -29,6 +29,7 @@ from farmd.base.findings.finding import Finding
 from farmd.base.net.codec import from_json, to_json
 from farmd.base.terminal import printable
 from farmd.base.waiting import in_loose_thread
+from farmd.config.app.value_types import is_app_name
 from farmd.config.farm.values import FarmConfig
 from farmd.control.operations import book
 from farmd.control.operations.clients import Clients
@@ -47,12 +48,12 @@ from farmd.model.operations import IN_LINE, STEP_S, OperationPhase, OperationPro
 from farmd.model.plans import ChangePlan, Consent
 from farmd.model.runtime.callers import AccessRole, Caller
 
-_PROCESS = LastingProcess("farm-operation", "farmd.control.operations", ())
 _LATEST_LOGS = {"upgrade": "upgrade/progress", "remove": "removal.txt", "restart": "restart.txt"}
 """Links in the state folder to a kind's latest log. The console reads them."""
 _RUNNING_S, _STOPPED_S = 2.0, 30.0
 """Seconds between two comparisons of the copies, while an operation is pending or has stopped."""
 _ANSWER_S, _STEER_S, _EXIT_S = 3.0, 25.0, 10.0
+_SPREAD_AT_ONCE = ("state", "phase", "awaits_reboot", "is_aside")
 _WAIT_S, _POLL_S = 1.0, 0.1
 
 
@@ -125,6 +126,8 @@ class Operations(Controller):
                 record = await self._refresh(record)
                 if record.is_waiting and record.ident in self._lost and time.time() > record.deadline_s:
                     await self._spread(await self._keep(book.given_up(record, time.time())))
+                elif record.is_running and record.ident in self._lost and record.state.get("maintenance"):
+                    await self._take_over(record)
                 continue
             has_majority = 2 * await self._spread(record) > len(self._nodes.others) - 1
             if record.is_waiting:
@@ -259,7 +262,7 @@ class Operations(Controller):
         One whose leader is away forbids nothing, not even during a planned reboot: the change may be its removal.
         """
         for holder in await self._holders():
-            if holder.is_running and holder.ident != operation and not holder.awaits_reboot:
+            if holder.is_running and holder.ident != operation and not (holder.awaits_reboot or holder.is_aside):
                 raise book.error_about(holder, runner.OPERATION_RUNS)
 
     # -- the lock and the copies ------------------------------------------------------------------------------------
@@ -432,16 +435,14 @@ class Operations(Controller):
     async def _start(self, record: OperationRecord) -> OperationRecord:
         """Take the lock of all present nodes for the run of `record`, and start its process. Raises FarmError.
 
-        The nodes are asked in the order of their names, so that of two operations one gets all locks. A first run that
-        is not next waits in line instead, and its waiting record is returned.
+        A first run that is not next waits in line instead, and its waiting record is returned.
         """
         if ahead := book.ahead_of(record, await self._holders()):
             if record.run > 1:
                 raise book.error_about(ahead[0], runner.OPERATION_RUNS)
             return await self._line_up(record, ahead[-1].what)
         try:
-            for node in sorted([self._me, *await self._present_nodes()]):
-                await (self._lock_here(record) if node == self._me else self._exchange(node, record, takes_lock=True))
+            await self._lock_all(record)
             await self._launch(record)
         except FarmError as error:
             if record.run == 1 and (behind := _work_under_way(error)):
@@ -452,14 +453,44 @@ class Operations(Controller):
             raise
         return record
 
+    async def _lock_all(self, record: OperationRecord) -> None:
+        """Take the lock of all present nodes by the order of their names, so that of two operations one gets all."""
+        for node in sorted([self._me, *await self._present_nodes()]):
+            await (self._lock_here(record) if node == self._me else self._exchange(node, record, takes_lock=True))
+
+    async def _rejoin(self, record: OperationRecord) -> bool:
+        """Try to take the locks again for `record`, which stands aside. Return whether it has them."""
+        async with self._starting:
+            if book.ahead_of(record, await self._holders()):
+                return False
+            try:
+                await self._lock_all(replace(record, is_aside=False, saves=record.saves + 1))
+            except FarmError as error:
+                if not _work_under_way(error):
+                    raise
+                return False
+        return True
+
     async def _launch(self, record: OperationRecord) -> None:
         """Start the process for the run of `record`, once the last one has exited. Raises FarmError."""
-        until_s = time.monotonic() + _EXIT_S
-        while await self._launcher.runs(_PROCESS) and time.monotonic() < until_s:  # noqa: ASYNC110 - another process
+        process, until_s = _process_of(record), time.monotonic() + _EXIT_S
+        while await self._launcher.runs(process) and time.monotonic() < until_s:  # noqa: ASYNC110 - another process
             await asyncio.sleep(_POLL_S)
         log = await asyncio.to_thread(self._create_log, record)
         words = ["--socket", str(self._config.api_socket), "--log", str(log), record.ident, str(record.run)]
-        await self._launcher.detach(_PROCESS.unit, _PROCESS.module, words, log)
+        await self._launcher.detach(process.unit, process.module, words, log)
+
+    async def _take_over(self, record: OperationRecord) -> None:
+        """Undo the operation `record`, whose lost leader has left an application in maintenance: visitors wait.
+
+        Of a majority that agrees on the record, the first node by name does that.
+        """
+        present = await self._present_nodes()
+        has_majority = 2 * await self._spread(record, but=record.leader) > len(self._nodes.others) - 1
+        async with self._starting:
+            if has_majority and self._me < min(present, default="~") and self._find(record.ident) == record:
+                with suppress(Refused):  # The next step tries again.
+                    await self._start(book.next_run(record, self._me, time.time(), cut_offs=1))
 
     async def _after_cut_off(self, ident: str, *, has_majority: bool) -> None:
         """Go on with, undo or end this node's operation `ident`, whose process has vanished.
@@ -483,7 +514,7 @@ class Operations(Controller):
         A second abort kills the process, and the next one undoes the operation.
         """
         if verb == record.request == "abort":
-            await self._launcher.end(_PROCESS)
+            await self._launcher.end(_process_of(record))
         record = self.book.request(record, verb)
         await self._store()
         if verb == "abort" or not load_kind(record.kind).is_gentle:
@@ -492,7 +523,9 @@ class Operations(Controller):
         return record
 
     async def _is_running(self, record: OperationRecord) -> bool:
-        return await asyncio.to_thread(is_operation_running, self.log_of(record)) or await self._launcher.runs(_PROCESS)
+        return await asyncio.to_thread(is_operation_running, self.log_of(record)) or await self._launcher.runs(
+            _process_of(record)
+        )
 
     def log_of(self, record: OperationRecord) -> Path:
         """Return the output file of the run of `record`. Run 0 is a deployment by an earlier release."""
@@ -555,11 +588,22 @@ class Operations(Controller):
     async def _save(self, body: RecordBody) -> OperationProgress:
         """Keep the record from an operation's process. The other nodes have a new state or an end before the answer."""
         given = _read_record(body.record)
-        before, record = self._find(given.ident), self.book.save(given)
+        before = self._find(given.ident)
+        if before.is_aside and given.is_running and not given.is_aside and before.run == given.run:
+            given = replace(given, is_aside=not await self._rejoin(before))
+        record = self.book.save(given)
         await self._store()
-        if (record.state, record.phase, record.awaits_reboot) != (before.state, before.phase, before.awaits_reboot):
+        if any(getattr(record, name) != getattr(before, name) for name in _SPREAD_AT_ONCE):
             await self._spread(record)
         return self._answer(record)
+
+
+def _process_of(record: OperationRecord) -> LastingProcess:
+    """Return the process of `record`. An application has a unit of its own, because others run during its build."""
+    is_own = record.kind == "application" and is_app_name(record.subject)
+    return LastingProcess(
+        f"farm-operation-{record.subject}" if is_own else "farm-operation", "farmd.control.operations", ()
+    )
 
 
 def _work_under_way(error: FarmError) -> str:

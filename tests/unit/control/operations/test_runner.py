@@ -176,3 +176,18 @@ def test_a_leader_that_has_left_as_before_its_reboot_does_not_take_all_nodes_for
 
     assert (job.record.phase, job.log) == (phase, ["a", "b", "c"] if phase is OperationPhase.DONE else ["a"])
     assert "a" in job.record.state["finished"]
+
+
+def test_an_operation_that_stands_aside_holds_up_only_its_own_subject():
+    records = book.OperationBook()
+
+    def record_for(name):
+        fields = {"kind": "application", "what": name, "command": "deploy", "by": "root", "leader": "node1"}
+        return records.new_record(0, order={"name": name}, **fields)
+
+    building = records.merge(replace(record_for("shop"), is_aside=True))
+    records.lock(other := record_for("blog"), records.records, 0)
+
+    assert records.find(building.ident) == building
+    assert book.ahead_of(building, records.records) == [other]
+    assert building in book.ahead_of(record_for("shop"), records.records)
