@@ -91,7 +91,7 @@ class VersionData(TypedDict):
     is_rejected: NotRequired[bool]
     """It broke a check, and farmd has undone it."""
     has_migration: NotRequired[bool]
-    """A `migrate_command` ran for it. No rollback undoes that."""
+    """A migration has run for it."""
 
 
 class RejectedData(TypedDict):
@@ -103,6 +103,8 @@ class RejectedData(TypedDict):
     note: str
     path: str
     cause: str
+    has_migration: NotRequired[bool]
+    """Its migration has run, and has stayed."""
 
 
 class SyncHistory(TypedDict):

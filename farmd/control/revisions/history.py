@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from enum import StrEnum
 from typing import Any
@@ -59,7 +59,8 @@ def entries_of(
     for failed in reversed(releases.get("rejected", [])):
         what = ": ".join(filter(None, (failed["path"], failed["note"], failed["cause"])))
         by = f"{failed['by']} on {failed['node']}"
-        entries.append(ChangeEntry(HistoryKind.RELEASE, 0, failed["at"], by, what, (failed["path"],), True))
+        entry = ChangeEntry(HistoryKind.RELEASE, 0, failed["at"], by, what, (failed["path"],), True)
+        entries.append(replace(entry, has_migration=bool(failed.get("has_migration"))))
     # A release's time has whole seconds. Within one second the order above stays.
     return sorted(entries, key=lambda entry: datetime.fromisoformat(entry.at).replace(microsecond=0))
 

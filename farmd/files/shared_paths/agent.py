@@ -178,7 +178,7 @@ class SyncAgent:
         """Start a sync job in a thread, and return its initial state, which has the job's name.
 
         `verb` is `publish`, `deploy`, `compare`, `rollback` or `discard`; for an application also `clear`,
-        `describe` or `export`. Of the finished jobs, only the last `_KEPT_JOBS` are kept.
+        `describe`, `export` or `restate`. Of the finished jobs, only the last `_KEPT_JOBS` are kept.
         """
         job = SyncJob(job=secrets.token_hex(8), steps=[], is_over=False)
 
@@ -186,11 +186,11 @@ class SyncAgent:
             job["steps"].append({"step": step, "node": node, "values": values})
             self._loop.call_soon_threadsafe(self._progress.set)
 
-        if verb in ("deploy", "clear", "describe", "export") or (verb == "compare" and request.source):
+        if verb in ("deploy", "clear", "describe", "export", "restate") or (verb == "compare" and request.source):
             release = ReleaseJob(self._node, request, on_step)
             self._turns[job["job"]] = release.turns
             verbs = {"deploy": release.deploy, "clear": release.clear, "describe": release.describe}
-            work = (verbs | {"export": release.export}).get(verb, release.compare)
+            work = (verbs | {"export": release.export, "restate": release.restate}).get(verb, release.compare)
         else:
             publication = Publication(self._node, request, on_step)
             self._turns[job["job"]] = publication.turns
@@ -274,7 +274,13 @@ class SyncAgent:
                 at = utc_of_s(version.at_ns / 1e9, "seconds")
                 failures.append(
                     RejectedData(
-                        at=at, node=version.node, by=version.by, note=version.note, path=path, cause=failed.cause
+                        at=at,
+                        node=version.node,
+                        by=version.by,
+                        note=version.note,
+                        path=path,
+                        cause=failed.cause,
+                        has_migration=version.has_migration,
                     )
                 )
         return sorted(failures, key=lambda rejected: rejected["at"], reverse=True)

@@ -10,6 +10,7 @@ from typing import Annotated
 from farmd.base.net.codec import SPARSE
 from farmd.base.net.declared import DeclaredCall, Reply
 from farmd.files.shared_paths.gate import SyncStatus
+from farmd.model.migrations import DataLineage
 from farmd.model.sync import SyncHistory, SyncJob
 
 STEERING = ("switch", "revert", "commit", "abort")
@@ -38,6 +39,14 @@ class SyncRequest:
     """Only report the step `needs-turns`, if a rolling operation would serve clients better."""
     is_exact: Annotated[bool, SPARSE] = False
     """`source` is an archive's content or a finished release, so nothing is left out of it."""
+    only_builds: Annotated[bool, SPARSE] = False
+    """Have each node build the application's release, while no lock is held, and publish nothing."""
+    is_migration_empty: Annotated[bool, SPARSE] = False
+    """The release's `migrate` is known to change nothing, so the history does not mark it."""
+    data: Annotated[DataLineage | None, SPARSE] = None
+    """The lineage of the new version, if the caller has changed the application's data to fit it."""
+    failure: Annotated[str, SPARSE] = ""
+    """For `restate`: why a deployment has failed before its release was staged."""
 
 
 class SyncAgentCall(DeclaredCall[Reply]):

@@ -32,6 +32,7 @@ from farmd.files.shared_paths import peer_calls as calls
 from farmd.files.shared_paths.agent_calls import SyncRequest
 from farmd.files.shared_paths.applications.loading import changed_releases
 from farmd.files.shared_paths.applications.stack_images import pin_images
+from farmd.files.shared_paths.building import ApplicationFolder
 from farmd.files.shared_paths.changes import Changes, significant
 from farmd.files.shared_paths.check_results import ResultsByNode
 from farmd.files.shared_paths.deployed import deployed_after, deployed_in
@@ -191,6 +192,7 @@ class CommitCoordinator:
             changes=len(changes),
             rejected_ns=rejected_in(record.history),
             deployed=deployed_after({*deployed_in(record.history), *deployed}, changes),
+            data=self._request.data or record.version.data,
         )
 
     def next_release(self, tree: SharedTree, changes: Changes, deployed: Collection[str] = ()) -> Version:
@@ -224,13 +226,36 @@ class CommitCoordinator:
                 self._on_step("skipped", name, {"is_gone": False})
         overwrites = "overwrite" in self._request.accept
         self.transaction.roll = self._request.roll
-        prepare_here = partial(self.transaction.prepare, may_overwrite=overwrites, keeps_additions=not overwrites)
+        only_builds = self._request.only_builds
+        prepare_here = partial(
+            self.transaction.prepare, may_overwrite=overwrites, keeps_additions=not overwrites, only_builds=only_builds
+        )
         self.ask(
             [node.me, *self._answers],
-            calls.PrepareVersions(self.offers, overwrites, self._request.roll, self._newest),
+            calls.PrepareVersions(self.offers, overwrites, self._request.roll, self._newest, only_builds),
             prepare_here,
         )
         return True
+
+    def await_builds(self) -> None:
+        """Wait for the builds that `prepare` has begun, and report their folders. Call it after the block of `locked`.
+
+        A node that is lost meanwhile builds when it is back, and one of release 7227c079 at its switch.
+        """
+        node, [(path, offer)] = self._node, self.offers.items()
+        is_fresh = offer.version.is_new_release
+
+        def await_build(name: str) -> str:
+            if name == node.me:
+                return ApplicationFolder(node, node.trees[path]).await_build(offer.root, self.report, is_fresh=is_fresh)
+            self._channels[name] = channels.enter_context(node.dial(name))
+            return self._ask(name, calls.AwaitBuild(path, offer.root, is_fresh))
+
+        self._channels.clear()
+        builders = [name for name in self.holders() if name == node.me or self._answers[name].has_builds]
+        with ExitStack() as channels:
+            folders = self._gather({name: partial(await_build, name) for name in builders})
+        self.report("built", folders={name: folder for name, folder in folders.items() if folder})
 
     def commit(self) -> FarmError | None:
         """Have all prepared nodes switch to the new versions, which publishes them.
@@ -268,6 +293,11 @@ class CommitCoordinator:
             except FarmError:
                 return SYNC_INCOMPLETE.error(version=version.number, peer=name, cause=error.cause)
         return None
+
+    def abort(self, cause: str, *, has_migrated: bool = False) -> None:
+        """Have all prepared nodes give the versions up, as `Transaction.abort` does."""
+        abort_here = partial(self.transaction.abort, cause, has_migrated=has_migrated)
+        self.ask(self.holders(), calls.AbortVersions(cause, has_migrated), abort_here)
 
     def conclude(self, failure: FarmError | None) -> None:
         """Raise `failure`, the result of `commit`; if that is None, report the publication's success."""
@@ -329,7 +359,8 @@ class CommitCoordinator:
 
     def _drop(self, name: str) -> None:
         """Cut the connection to the node `name`, and report that the commit goes on without it."""
-        self._channels.pop(name).cut()
+        if channel := self._channels.pop(name, None):
+            channel.cut()
         self._answers.pop(name, None)
         if name not in self._node.settings.witnesses:
             self._on_step("skipped", name, {"is_gone": True})

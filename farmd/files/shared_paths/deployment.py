@@ -22,6 +22,7 @@ from farmd.base.findings.catalogue.sync import (
     NOT_SHARED,
     SYNC_PATH_UNFIT,
 )
+from farmd.base.net.codec import to_json
 from farmd.config.shared_paths import overlap
 from farmd.files.shared_paths import trees
 from farmd.files.shared_paths.agent_calls import SyncRequest
@@ -36,6 +37,7 @@ from farmd.files.shared_paths.turns import SteeredTurns
 from farmd.files.shared_paths.version_store.extracting import TreeExtractor
 from farmd.files.shared_paths.version_store.manifest import Manifest
 from farmd.files.shared_paths.version_store.recording import TreeRecorder
+from farmd.model.migrations import DataLineage
 
 
 class ReleaseJob:
@@ -61,7 +63,8 @@ class ReleaseJob:
 
         Blocks until that operation commits or aborts. Nothing is staged if the release equals the current version.
         """
-        nodes = self._all
+        nodes, request = self._all, self._request
+        migrates = []
         with nodes.locked():
             nodes.is_stale(self._tree)
             manifest, changes = self._record_release()
@@ -69,11 +72,32 @@ class ReleaseJob:
                 version = nodes.next_release(self._tree, changes, [self._site])
                 if self._tree.has_app_file:
                     with self._node.failing(self._tree.path):
-                        version = replace(version, has_migration=bool(app_of(manifest).migrate), is_new_release=True)
+                        migrates = [self._tree.path] * bool(app_of(manifest).migrate)
+                    has_migration = bool(migrates) and not request.is_migration_empty
+                    version = replace(version, has_migration=has_migration, is_new_release=True)
                 nodes.transaction.take(self._tree, version, manifest, self._site)
                 nodes.offer(self._tree, version, manifest, self._site)
-            if nodes.prepare():
-                self.turns.follow(nodes, nodes.run_checks())
+            if nodes.prepare() and not request.only_builds:
+                self.turns.follow(nodes, nodes.run_checks(), migrates)
+        if nodes.offers and request.only_builds:
+            nodes.await_builds()
+
+    def restate(self) -> None:
+        """Publish an application's current release again, or with a `failure` only list that in the history.
+
+        The new version outranks one that a lost node has committed alone. That node would else bring it back.
+        """
+        node, nodes, tree = self._node, self._all, self._application_tree()
+        with nodes.locked():
+            node.tidy(tree)
+            nodes.is_stale(tree)
+            if (manifest := node.current(tree)) is None:
+                return
+            version = nodes.next_version(tree, {}, [""])
+            nodes.transaction.take(tree, version, manifest, "")
+            nodes.offer(tree, version, manifest, "")
+            nodes.prepare()
+            nodes.abort(self._request.failure) if self._request.failure else nodes.conclude(nodes.commit())
 
     def clear(self) -> None:
         """Publish an empty version of an application's path, to which its first deployment can go back.
@@ -96,9 +120,10 @@ class ReleaseJob:
         """Report the `farm-app.toml` of the requested version of an application, or of its current one for 0.
 
         Of a stack it is the `stack.json`. The text is "" if that version has no such file, or there is none at all.
+        With `scan`, all nodes are asked first whether they know of a newer version.
         """
         node, tree, number = self._node, self._application_tree(), self._request.version
-        with node.locked(SyncWork.LOOKING, LOCK_S):
+        with self._all.locked() if self._request.scan else node.locked(SyncWork.LOOKING, LOCK_S):
             node.tidy(tree)
             self._all.is_stale(tree)
             record = node.ledger[tree.path]
@@ -108,7 +133,8 @@ class ReleaseJob:
             with node.failing(tree.path):
                 read = stack_text if tree.config.engine else app_text
                 text = read(tree.store.manifest(record, versions[-1])) if versions else ""
-        self._all.report("app-file", text=text)
+        data = versions[-1].data if versions else None
+        self._all.report("app-file", text=text, data=to_json(data or DataLineage()))
 
     def export(self) -> None:
         """Write an application's current release into a private folder, and report that. The caller deletes it.

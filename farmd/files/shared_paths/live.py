@@ -27,8 +27,7 @@ from farmd.files.shared_paths.version_store.manifest import Manifest
 from farmd.files.shared_paths.version_store.store import PathRecord
 from farmd.files.shared_paths.watch import TreeWatch
 from farmd.modules.apps.account import make_account
-
-STAGE = ".farmd-stage"
+from farmd.modules.apps.places import BUILD_MARK
 
 
 class LiveDirectory:
@@ -37,7 +36,8 @@ class LiveDirectory:
     def __init__(self, config: SharedPath, place: Path) -> None:
         self.config = config
         self.place = place
-        internal_patterns = ("/lost+found", f"/{STAGE}", *(["/.certbot.lock"] if config.certbot else []))
+        internal_patterns = ("/lost+found", f"/{trees.STAGE}", *(["/.certbot.lock"] if config.certbot else []))
+        internal_patterns += (f"/{BUILD_MARK}",) if config.application else ()
         self.kept_patterns = (*config.exclude, f"{PROXY_SETTINGS_FILE}*")
         """The patterns of the entries that stay on this node when a version replaces their directory."""
         self.patterns = (*self.kept_patterns, *internal_patterns)
@@ -88,6 +88,10 @@ class LiveDirectory:
     def is_cache(self, name: str) -> bool:
         """Return whether `name` is compiled code of an application, which a release may drop without a trace."""
         return bool(self.config.application) and "__pycache__" in name.split("/")
+
+    def differences(self, version: Manifest) -> Changes:
+        """Return how the directory differs from `version` now. Sizes and times suffice, so no file is read."""
+        return compare(version, self.real, None, self.patterns, time.time_ns())
 
     def refresh(self, version: Manifest, since_ns: int, *, scan: bool = False, after_switch: bool = False) -> None:
         """Update `local`, the directory's differences from `version`, to which it was equal at `since_ns`.

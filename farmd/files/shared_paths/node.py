@@ -24,6 +24,7 @@ from farmd.config.shared_paths import SharedPath
 from farmd.files.shared_paths import copying, trees, wire
 from farmd.files.shared_paths.applications.application import load_application
 from farmd.files.shared_paths.applications.application_data import NodeLocalData, app_of
+from farmd.files.shared_paths.applications.builds import Builds
 from farmd.files.shared_paths.applications.loading import NOTHING_PENDING, load
 from farmd.files.shared_paths.applications.stack_loading import load_stack_release
 from farmd.files.shared_paths.changes import (
@@ -93,6 +94,8 @@ class SharedTree:
     store: PathStore
     live: LiveDirectory
     stage: VersionStage
+    builds: Builds
+    """They take the place of the stage if it `has_app_file`."""
     is_untidy: bool = True
     """A transaction, or a crash, may have left something that `SyncNode.tidy` must clear."""
     has_switched: bool = False
@@ -161,7 +164,7 @@ class SyncNode:
                     shutil.rmtree(store.folder, ignore_errors=True)
                 continue
             live = LiveDirectory(shared, Path(settings.base, shared.path))
-            self.trees[shared.path] = SharedTree(shared, store, live, VersionStage(live))
+            self.trees[shared.path] = SharedTree(shared, store, live, VersionStage(live), Builds(live.place))
             if shared.application:
                 with suppress(OSError):  # Each transaction tries again, and reports it.
                     live.locate()
@@ -241,6 +244,10 @@ class SyncNode:
         return wire.dialled(
             peer, settings.addresses[peer], settings.port, settings.addresses[self.me], self.keys, settings.slack
         )
+
+    def daemon(self) -> Client:
+        """Return a client of this node's farmd."""
+        return Client(Path(self.settings.api_socket))
 
     def versions(self) -> PeerVersions:
         """Return the versions that this node holds and knows of, as it reports them to other nodes."""
@@ -339,15 +346,16 @@ class SyncNode:
         used_s = time.thread_time() - began_s
         tree.survey_due_s = time.monotonic() + max(_SURVEY_S, used_s / _SURVEY_SHARE)
 
-    def application_data(self, tree: SharedTree, release: Manifest, *, scan: bool = False) -> NodeLocalData:
+    def application_data(self, tree: SharedTree, release: Manifest, local: Changes | None = None) -> NodeLocalData:
         """Return the data of the application of `tree`, whose directory has `release`. Raises OSError.
 
-        Without `scan`, the directory's differences from `release` are those that `refresh` has found.
+        `local` is how the directory differs from `release`; by default what `refresh` has found.
         """
         record, live = self.ledger[tree.path], tree.live
-        # Sizes and times suffice, so no file is read.
-        local = compare(release, live.real, None, live.patterns, time.time_ns()) if scan else live.local
-        return NodeLocalData(live, local, release, record.version.at_ns, is_prepared=not record.owes_reload)
+        local = live.local if local is None else local
+        is_prepared = bool(mark.made_ns) if (mark := tree.builds.live()) else not record.owes_reload
+        version = dict(zip(record.roots, record.history, strict=False)).get(release.text(), record.version)
+        return NodeLocalData(live, local, release, version.at_ns, is_prepared=is_prepared)
 
     def refuse_unprotected_data(self, tree: SharedTree, new: Manifest, report: Callable[..., None]) -> None:
         """Raise Refused if the application of `tree` has data on this node that the release `new` leaves unprotected.
@@ -405,17 +413,24 @@ class SyncNode:
         self.ledger.update({path: {"boot": ""} for path in ours}, must=False)
 
     def reload(
-        self, tree: SharedTree, report: Callable[..., None] = lambda *_, **__: None, *, migrates: bool = False
+        self,
+        tree: SharedTree,
+        report: Callable[..., None] = lambda *_, **__: None,
+        *,
+        migrates: bool = False,
+        install: Callable[[], None] | None = None,
     ) -> FarmError | None:
         """Run the reload commands and restarts that make programs use the files of `tree`. Return the error, or None.
 
-        `report` gets the steps and output. With `migrates`, the releases' migrations run too. The ledger records
-        whether the reload is still owed, unless a deployment of `tree` is under way.
+        `report` gets the steps and output. With `migrates`, the releases' migrations run too. `install` comes before
+        all that. The ledger records whether the reload is still owed, unless a deployment of `tree` is under way.
         """
         pending = self.ledger[tree.path].pending
         failure = None
         try:
-            daemon = Client(Path(self.settings.api_socket))
+            daemon = self.daemon()
+            if install:
+                install()
             if not tree.config.application:
                 load(tree.config, tree.live.place, pending, self.me, daemon, report, migrates=migrates)
             elif pending and tree.config.engine:

@@ -25,6 +25,8 @@ class LockAnswer:
     is_ready: bool
     has_packs: bool = True
     has_turns: bool = True
+    has_builds: Annotated[bool, SPARSE] = False
+    """False from release 7227c079."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +81,14 @@ class RunChecks(SyncPeerCall[Sequence[CheckOutcome]], name="checks", reply_key="
     within_s: float
 
 
+class AwaitBuild(SyncPeerCall[str], name="build", reply_key="folder"):
+    """Pass on the steps of the build of the release `root` at `path`, and return its folder; "" if there is none."""
+
+    path: str
+    root: str
+    is_fresh: bool
+
+
 class LockNode(SyncPeerCall[LockAnswer], name="lock"):
     """Hold this node's lock until the connection ends. The calls below need it."""
 
@@ -101,6 +111,8 @@ class PrepareVersions(SyncPeerCall[None], name="prepare"):
     roll: Annotated[str, SPARSE] = ""
     newest: Annotated[Mapping[str, Version] | None, SPARSE] = None
     """With a `roll`: the newest versions that any member of the view knows of, if all have answered."""
+    only_builds: Annotated[bool, SPARSE] = False
+    """Only begin an application's build. It outlasts the connection."""
 
 
 class SwitchTentatively(SyncPeerCall[None], name="switch"):
@@ -118,6 +130,7 @@ class AbortVersions(SyncPeerCall[None], name="abort"):
     """Give the prepared versions up, and go back at once if need be. A `cause` goes into the history."""
 
     cause: str
+    has_migrated: Annotated[bool, SPARSE] = False
 
 
 class CommitVersions(SyncPeerCall[None], name="commit"):

@@ -9,6 +9,7 @@ from dataclasses import replace
 from typing import Any
 
 from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue.migrations import ROLLBACK_NEEDS_DATA
 from farmd.base.findings.catalogue.sync import (
     NO_SUCH_VERSION,
     SYNC_BUSY,
@@ -28,6 +29,7 @@ from farmd.files.shared_paths.node import SharedTree, SyncNode, SyncWork
 from farmd.files.shared_paths.transaction import ReportStep
 from farmd.files.shared_paths.turns import SteeredTurns
 from farmd.files.shared_paths.versions import Version, rejected_in, version_at, version_before
+from farmd.model.migrations import DataLineage
 from farmd.model.rolling import CheckOutcome
 
 _SHOWN = 1000
@@ -110,10 +112,12 @@ class Publication:
                 self._rewind(self._node.trees[path], goal, rejected)
             if not self._all.prepare():
                 return
-            if self._request.roll:
+            if self._request.roll or self._request.data:
                 self.turns.follow(self._all, self._all.run_checks())
-            else:
+            elif not self._request.only_builds:
                 self._all.conclude(self._all.commit())
+        if self._request.only_builds:
+            self._all.await_builds()
 
     def discard(self) -> None:
         """Undo this node's unpublished changes to the requested paths."""
@@ -256,7 +260,11 @@ class Publication:
         with node.failing(tree.path):
             changes = manifest.changes_since(tree.store.manifest(record, record.version))
         self._all.report("rewinding", path=tree.path, version=goal.number)
-        if migrated := [version.number for version in record.history if version > goal and version.has_migration]:
+        needs_other_data = (goal.data or DataLineage()).schema != (record.version.data or DataLineage()).schema
+        if needs_other_data and not (self._request.data or self._request.only_builds):
+            raise ROLLBACK_NEEDS_DATA.error(application=tree.config.application, version=goal.number)
+        migrated = [version.number for version in record.history if version > goal and version.has_migration]
+        if migrated and not needs_other_data:
             self._all.report("migrated", path=tree.path, versions=migrated)
         if goal.at_ns in rejected_in(record.history):
             self._all.report("was-rejected", path=tree.path, version=goal.number)

@@ -17,6 +17,7 @@ from farmd.base.net.rpc_format import Message
 from farmd.files.shared_paths import peer_calls as calls
 from farmd.files.shared_paths import wire
 from farmd.files.shared_paths.applications.stack_images import send_image
+from farmd.files.shared_paths.building import ApplicationFolder
 from farmd.files.shared_paths.coordinator import LOCK_S
 from farmd.files.shared_paths.node import SharedTree, SyncNode, SyncWork
 from farmd.files.shared_paths.transaction import Transaction
@@ -89,6 +90,9 @@ class _PeerCall:
                     return call.reply(self._exchange_versions(call))
                 case calls.RunChecks():
                     return call.reply(self._node.run_checks(call.within_s))
+                case calls.AwaitBuild():
+                    folder = ApplicationFolder(self._node, self._tree(call.path))
+                    return call.reply(folder.await_build(call.root, self._report, is_fresh=call.is_fresh))
                 case calls.LockNode():
                     return call.reply(self._lock(call.work))
                 case calls.GetChanges() if self._transaction is not None:
@@ -98,7 +102,7 @@ class _PeerCall:
                 case calls.SwitchTentatively() if self._transaction is not None:
                     self._transaction.switch_tentatively(call.migrates)
                 case calls.AbortVersions() if self._transaction is not None:
-                    self._transaction.abort(call.cause)
+                    self._transaction.abort(call.cause, has_migrated=call.has_migrated)
                 case calls.RevertSwitch() if self._transaction is not None:
                     self._transaction.revert()
                 case calls.CommitVersions() if self._transaction is not None:
@@ -147,7 +151,7 @@ class _PeerCall:
         # An application that has deleted its own files must not keep this node out of other deployments.
         needed = [tree for tree in node.trees.values() if not tree.config.application]
         is_ready = not any(node.state_of(tree) in ("unmounted", "empty") for tree in needed)
-        return calls.LockAnswer(node.versions(), is_ready)
+        return calls.LockAnswer(node.versions(), is_ready, has_builds=True)
 
     def _report(self, step: str, **values: Any) -> None:
         self._channel.send(to_json(wire.PeerStep(step, values)))
@@ -172,7 +176,9 @@ class _PeerCall:
             if (tree := node.trees.get(path)) is not None:
                 node.refresh(tree, scan=tree.live.is_blind)
                 transaction.receive(tree, self._channel.peer, new)
-        transaction.prepare(may_overwrite=call.may_overwrite, keeps_additions=not call.may_overwrite)
+        transaction.prepare(
+            may_overwrite=call.may_overwrite, keeps_additions=not call.may_overwrite, only_builds=call.only_builds
+        )
 
     def _commit(self, transaction: Transaction) -> None:
         """Commit `transaction`, and record the offered versions as known even if that fails."""

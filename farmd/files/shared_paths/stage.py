@@ -34,15 +34,15 @@ from farmd.files.shared_paths.changes import (
     whole,
 )
 from farmd.files.shared_paths.comparing import compare
-from farmd.files.shared_paths.live import STAGE, LiveDirectory
+from farmd.files.shared_paths.live import LiveDirectory
 from farmd.files.shared_paths.sandbox import confined
+from farmd.files.shared_paths.trees import STAGE
 from farmd.files.shared_paths.version_store.extracting import TreeExtractor
 from farmd.files.shared_paths.version_store.manifest import Manifest
 
 _TREE = f"{STAGE}/tree"
 _PREVIEW = f"{STAGE}/preview"
 _NO_REPLACE = 1
-_EXCHANGE = 2
 
 
 class VersionStage:
@@ -201,7 +201,7 @@ class VersionStage:
         def exchange_root() -> None:
             """Exchange the whole live directory with the stage in one rename."""
             with trees.opened(stage.parent, "") as new, scoped(open_folder(real.parent)) as old:
-                _swap(new, stage.name, old, real.name)
+                trees.swap(new, stage.name, old, real.name)
             self._exchanged.append("")
             trees.flush(real.parent, [""])
 
@@ -209,7 +209,7 @@ class VersionStage:
             for folder, names in groupby(units, parent_of):
                 with trees.opened(stage, folder) as new, trees.opened(real, folder) as old:
                     for name in names:
-                        _swap(new, os.path.basename(name), old, os.path.basename(name))
+                        trees.swap(new, os.path.basename(name), old, os.path.basename(name))
                         self._exchanged.append(name)
             trees.flush(real, set(map(parent_of, units)))
 
@@ -373,25 +373,3 @@ def _move_back(displaced: Path, name: str, live: Path, place: str) -> bool:
             return False
         libc.call("renameat2", old, last, new, last, _NO_REPLACE)
     return True
-
-
-def _swap(new: int, new_name: str, old: int, old_name: str) -> None:
-    """Exchange `new_name` in the open directory `new` with `old_name` in `old`. Either may be missing."""
-    try:
-        libc.call("renameat2", new, os.fsencode(new_name), old, os.fsencode(old_name), _EXCHANGE)
-    except FileNotFoundError:
-        try:
-            os.rename(new_name, old_name, src_dir_fd=new, dst_dir_fd=old)
-        except FileNotFoundError:
-            with suppress(FileNotFoundError):
-                os.rename(old_name, new_name, src_dir_fd=old, dst_dir_fd=new)
-    except OSError as error:
-        if error.errno != errno.EINVAL:
-            raise
-        try:  # This file system cannot exchange. It still replaces a file in one step.
-            os.rename(new_name, old_name, src_dir_fd=new, dst_dir_fd=old)
-        except OSError:
-            spare = f"{STAGE}-{time.time_ns()}"  # What is displaced keeps its name, by which `exclude` finds it.
-            os.rename(new_name, spare, src_dir_fd=new, dst_dir_fd=new)
-            os.rename(old_name, new_name, src_dir_fd=old, dst_dir_fd=new)
-            os.rename(spare, old_name, src_dir_fd=new, dst_dir_fd=old)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Protocol, Self
@@ -31,6 +31,7 @@ from farmd.files.shared_paths.applications.application import report_refused_wri
 from farmd.files.shared_paths.applications.application_data import app_of
 from farmd.files.shared_paths.applications.loading import NOTHING_PENDING, PendingLoad, pending_load
 from farmd.files.shared_paths.applications.stack_images import fetch_images, pin_images, stack_in
+from farmd.files.shared_paths.building import ApplicationFolder, reload
 from farmd.files.shared_paths.changes import (
     ChangeKind,
     Changes,
@@ -48,7 +49,7 @@ from farmd.files.shared_paths.comparing import compare
 from farmd.files.shared_paths.deployed import deployed_in, untouched_changes, without
 from farmd.files.shared_paths.node import SharedTree, SyncNode, SyncWork
 from farmd.files.shared_paths.peer_calls import NewVersion
-from farmd.files.shared_paths.sandbox import confined, run_command
+from farmd.files.shared_paths.sandbox import confined, in_thread, run_command
 from farmd.files.shared_paths.version_store.fetching import fetch
 from farmd.files.shared_paths.version_store.manifest import Manifest
 from farmd.files.shared_paths.version_store.recording import TreeRecorder
@@ -218,11 +219,12 @@ class Transaction:
 
     # -- how it gets ready ------------------------------------------------------------------------------------------
 
-    def prepare(self, *, may_overwrite: bool, keeps_additions: bool) -> None:
+    def prepare(self, *, may_overwrite: bool, keeps_additions: bool, only_builds: bool = False) -> None:
         """Stage the transaction's versions, and run the paths' validation commands on a preview of them.
 
         Raises FarmError if a validation fails, or if local changes would be lost without `may_overwrite`; with it, they
-        are set aside. With `keeps_additions`, files that were added locally stay.
+        are set aside. With `keeps_additions`, files that were added locally stay. With `only_builds`, an
+        application's build is begun anew, and not awaited.
         """
         node = self._node
         for plan in self._plans:
@@ -230,11 +232,13 @@ class Transaction:
                 plan.old = old = node.current(plan.tree)
                 if plan.version.is_new_release and node.work is SyncWork.PUBLISHING:
                     node.refuse_unprotected_data(plan.tree, plan.manifest, self._report)
-                if not plan.recorded_ns:
+                if plan.tree.has_app_file:
+                    self._build(plan, only_begins=only_builds)
+                elif not plan.recorded_ns:
                     # A node that catches up may have lost its files, and must get all of them back.
                     is_sync = node.work is SyncWork.PUBLISHING and plan.site is None
                     deployed = deployed_in(node.ledger[plan.tree.path].history) if is_sync else ()
-                    # What `prepare` has built stays, and stands in the way of no release.
+                    # What a stack has written stays, and stands in the way of no release.
                     is_application = bool(plan.tree.config.application)
                     _plan_changes(plan, old, deployed, keeps_additions=keeps_additions or is_application)
                     self._stage(plan, may_overwrite=may_overwrite or is_application, is_first=old is None)
@@ -250,6 +254,15 @@ class Transaction:
                 if failure := run_command(tree.config.validate, tree.live.place, previews):
                     kind = SYNC_LACKS_CERTIFICATE if CERTBOT_FOLDER in failure else SYNC_INVALID
                     raise kind.error(path=tree.path, command=private(tree.config.validate), me=node.me, said=failure)
+
+    def _build(self, plan: _PathPlan, *, only_begins: bool) -> None:
+        """Build the application's release in `plan`. A node that catches up builds later, when it holds up no peer."""
+        folder = ApplicationFolder(self._node, plan.tree)
+        folder.adopt()
+        if self._node.work is SyncWork.PUBLISHING and not plan.recorded_ns:
+            folder.begin_build(plan.manifest, is_fresh=only_begins and plan.version.is_new_release)
+            if not only_begins:
+                folder.await_build(plan.manifest.text(), self._report)
 
     def _fetch_images(self, plan: _PathPlan, old: Manifest | None) -> None:
         """Give this node the images of the stack's release in `plan`, which follows `old`. Raises OSError.
@@ -322,7 +335,7 @@ class Transaction:
         node = self._node
         if self._has_switched:
             return
-        self._record_strays()
+        self._find_new_uploads()
         with node.switching, node.keeping_turn(self.roll):
             with node.failing("sync"):
                 node.ledger.update({plan.tree.path: self._fields_before_switch(plan) for plan in self._plans})
@@ -336,8 +349,7 @@ class Transaction:
             if plan.version.is_new_release:
                 self._refuse_new_databases(plan)
 
-    def _record_strays(self) -> None:
-        """Record what the applications have written, before a `prepare` adds to it, and which links they lack."""
+    def _find_new_uploads(self) -> None:
         for plan in self._plans:
             live = plan.tree.live
             if plan.tree.has_app_file and plan.old is not None:
@@ -345,12 +357,11 @@ class Transaction:
                     plan.new_uploads = tuple(
                         name for name in app_of(plan.manifest).uploads if not (live.real / name).is_symlink()
                     )
-                    self._node.application_data(plan.tree, plan.old, scan=True).record()
 
     def _refuse_new_databases(self, plan: _PathPlan) -> None:
         """Raise Refused if the release in `plan` has made a database file, in `prepare`, `migrate` or at its start."""
         with self._node.failing(plan.tree.path):
-            data = self._node.application_data(plan.tree, plan.manifest, scan=True)
+            data = self._node.application_data(plan.tree, plan.manifest, plan.tree.live.differences(plan.manifest))
             self._node.refuse_databases(plan.tree, [*data.databases(), *data.uploaded_databases()])
 
     def revert(self) -> None:
@@ -366,10 +377,13 @@ class Transaction:
                 if plan.todo and (old := node.current(plan.tree)):
                     with suppress(OSError):  # `tidy` makes what is left from the store.
                         plan.tree.stage.switch_back(old)
+                if plan.tree.has_app_file and plan.old:
+                    with suppress(FarmError):  # The reload tries again.
+                        ApplicationFolder(node, plan.tree).switch(plan.old, self._report_quietly)
             steps = [step for plan in switched for step in self._clear_release(plan)]
             for plan in switched:
                 self._undo_links(plan)
-            failures = [node.reload(plan.tree, self._report_quietly) for plan in switched]
+            failures = [reload(node, plan.tree, self._report_quietly) for plan in switched]
         for step in steps:
             self._report_quietly(step.step, **step.values)
         for failure in filter(None, failures):
@@ -384,13 +398,15 @@ class Transaction:
             with suppress(FarmError):  # The links stay, and lead to the files.
                 unlink_uploads(plan.tree.config, plan.new_uploads, self._node.me)
 
-    def abort(self, cause: str) -> None:
-        """End the transaction without a commit, and revert any switch. With a `cause`, the history
-        lists the attempt.
+    def abort(self, cause: str, *, has_migrated: bool = False) -> None:
+        """End the transaction without a commit, and revert any switch.
+
+        With a `cause`, the history lists the attempt, and whether it `has_migrated` the data.
         """
         self.roll = ""
         for plan in self._plans if cause else ():
-            failed = (*self._node.ledger[plan.tree.path].failed, FailedRelease(plan.version, cause))
+            version = replace(plan.version, has_migration=has_migrated and plan.version.has_migration)
+            failed = (*self._node.ledger[plan.tree.path].failed, FailedRelease(version, cause))
             self._node.ledger.update({plan.tree.path: {"failed": failed[-_KEPT_FAILURES:]}}, must=False)
         self.revert()
 
@@ -423,8 +439,6 @@ class Transaction:
         """
         node = self._node
         failures = []
-        if not self._has_switched:
-            self._record_strays()
         with node.switching:
             with node.failing("sync"):
                 for plan in self._plans:
@@ -436,12 +450,19 @@ class Transaction:
                 plan.tree.live.local = plan.staying  # What has happened since the last `refresh` is still noticed.
             if not self._has_switched:
                 self._switch()
-                failures = [node.reload(plan.tree, self._report_quietly) for plan in self._plans]
+                failures = self._reload()
         for plan in self._plans:
             with suppress(FarmError, OSError):  # The stage stays until `tidy` has set aside what is in it.
                 self._report_leftovers(plan)
         for failure in filter(None, failures):
             raise failure
+
+    def _reload(self) -> list[FarmError | None]:
+        """Reload all paths, and return their failures. Applications need no other path, and may have to build."""
+        load = partial(reload, self._node, report=self._report_quietly)
+        running = [in_thread(partial(load, plan.tree)) for plan in self._plans if plan.tree.has_app_file]
+        failures = [load(plan.tree) for plan in self._plans if not plan.tree.has_app_file]
+        return [*failures, *(future.result() for future in running)]
 
     def _switch(self) -> None:
         """Put each path's staged files in place, and emit an event for overwritten local changes."""
@@ -454,6 +475,8 @@ class Transaction:
             if plan.todo:
                 with node.failing(tree.path):
                     tree.stage.switch(node.extractor(tree, plan.manifest))
+            if tree.has_app_file and node.work is SyncWork.PUBLISHING:  # Else its reload builds it first.
+                ApplicationFolder(node, tree).switch(plan.manifest, self._report_quietly)
             if plan.lost:
                 node.emit_kept(tree, plan.lost, plan.kept)
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import stat
+import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from ctypes import c_int64
@@ -24,11 +25,13 @@ from farmd.files.shared_paths.changes import Changes, directories_of, parent_of,
 
 Patterns = tuple[str, ...]
 
+STAGE = ".farmd-stage"
 TICK_NS = 20_000_000
 """A ctime may be so much older than the clock."""
 READING = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOATIME
 WRITE_BEHIND_BYTES = 16 << 20
 """A writer calls `begin_flush` after so much."""
+_EXCHANGE = 2
 _BEGIN_WRITING = 2
 """SYNC_FILE_RANGE_WRITE."""
 _MOST_FSYNCS = 64
@@ -146,6 +149,12 @@ def move(source: Path, target: Path, name: str) -> None:
         os.rename(last, last, src_dir_fd=old, dst_dir_fd=new)
 
 
+def exchange(first: Path, first_name: str, second: Path, second_name: str) -> None:
+    """Exchange `first_name` below `first` with `second_name` below `second`. Either may be missing."""
+    with opened(first, parent_of(first_name)) as one, opened(second, parent_of(second_name)) as other:
+        swap(one, os.path.basename(first_name), other, os.path.basename(second_name))
+
+
 def can_move(source: Path, target: Path) -> bool:
     """Return whether `source` and `target` are on one mount and subvolume, so that `move` works between them."""
     try:
@@ -167,3 +176,25 @@ def copy_directories(source: Path, target: Path, names: Iterable[str]) -> None:
                 os.mkdir(os.path.basename(name), 0o700, dir_fd=parent)
         with opened(source, name) as old, opened(target, name) as new:
             attributes.apply(new, attributes.read(old, os.fstat(old)))
+
+
+def swap(new: int, new_name: str, old: int, old_name: str) -> None:
+    """Exchange `new_name` in the open directory `new` with `old_name` in `old`. Either may be missing."""
+    try:
+        libc.call("renameat2", new, os.fsencode(new_name), old, os.fsencode(old_name), _EXCHANGE)
+    except FileNotFoundError:
+        try:
+            os.rename(new_name, old_name, src_dir_fd=new, dst_dir_fd=old)
+        except FileNotFoundError:
+            with suppress(FileNotFoundError):
+                os.rename(old_name, new_name, src_dir_fd=old, dst_dir_fd=new)
+    except OSError as error:
+        if error.errno != errno.EINVAL:
+            raise
+        try:  # This file system cannot exchange. It still replaces a file in one step.
+            os.rename(new_name, old_name, src_dir_fd=new, dst_dir_fd=old)
+        except OSError:
+            spare = f"{STAGE}-{time.time_ns()}"  # What is displaced keeps its name, by which `exclude` finds it.
+            os.rename(new_name, spare, src_dir_fd=new, dst_dir_fd=new)
+            os.rename(old_name, new_name, src_dir_fd=old, dst_dir_fd=new)
+            os.rename(spare, old_name, src_dir_fd=new, dst_dir_fd=old)

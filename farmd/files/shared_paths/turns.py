@@ -7,6 +7,7 @@ Until the commit these are no versions. So no node can catch up to them, and any
 from __future__ import annotations
 
 import time
+from collections.abc import Collection
 from contextlib import suppress
 from functools import partial
 from queue import Empty, SimpleQueue
@@ -34,15 +35,16 @@ class SteeredTurns:
         self.asked_s = time.monotonic()
         self._unmigrated: set[str] = set()
 
-    def follow(self, nodes: CommitCoordinator, checks: ResultsByNode) -> None:
+    def follow(self, nodes: CommitCoordinator, checks: ResultsByNode, migrates: Collection[str] = ()) -> None:
         """Report the versions in `nodes` as prepared, then carry out the rolling operation's `commands` until it
         commits.
 
         `checks` are the checks' outcomes before any switch. If the operation aborts or goes silent, the nodes go back,
-        and FarmError is raised.
+        and FarmError is raised. `migrates` are paths whose `migrate` runs although their version is not marked.
         """
         path, offer = next(iter(nodes.offers.items()))
-        self._unmigrated = {path for path, offer in nodes.offers.items() if offer.version.has_migration}
+        migrations = {*migrates, *(path for path, offer in nodes.offers.items() if offer.version.has_migration)}
+        self._unmigrated = set(migrations)
         failing = {}
         for name, outcomes in checks.items():
             failing[name] = [[outcome["module"], outcome["check"]] for outcome in outcomes if not outcome["passes"]]
@@ -60,7 +62,7 @@ class SteeredTurns:
             nodes.conclude(nodes.commit())
             return
         if command == "abort" or not nodes.transaction.roll:
-            nodes.ask(nodes.holders(), calls.AbortVersions(cause), partial(nodes.transaction.abort, cause))
+            nodes.abort(cause, has_migrated=self._unmigrated != migrations)
         else:
             nodes.hang_up()  # Each node then goes back in a turn of its own.
         raise DEPLOY_ABANDONED.error(path=path)

@@ -16,6 +16,7 @@ from farmd.base.log import log
 from farmd.files.shared_paths.agent_calls import SyncRequest
 from farmd.files.shared_paths.applications.application_refusals import is_confined, logged_refusals, prepared_ns
 from farmd.files.shared_paths.applications.stack_images import prune_old_images, restore_images
+from farmd.files.shared_paths.building import ApplicationFolder, reload
 from farmd.files.shared_paths.catch_up import ask_others, catch_up
 from farmd.files.shared_paths.certbot_hooks import migrate_hooks
 from farmd.files.shared_paths.changes import significant
@@ -228,13 +229,15 @@ class SyncUpkeep:
             node.tidy(tree)
             record = node.ledger[tree.path]
             if record.owes_reload and not record.unswitched:
-                if node.reload(tree):
+                if reload(node, tree):
                     self._failed_s[tree.path] = now_s
                 self._news.set()
             self._migrate_hooks(tree)
             node.refresh(tree, scan=is_scan)
             with node.failing(tree.path):
                 tree.store.prune(node.ledger[tree.path])
+            if tree.has_app_file:
+                ApplicationFolder(node, tree).prune()
         except FarmError as error:
             tree.cause, self._failed_s[tree.path] = error.cause, now_s
 

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import Annotated
 
 from farmd.base.net.codec import SPARSE
+from farmd.model.migrations import DataLineage
 
 _MOST_REJECTED = 20
 
@@ -37,6 +38,9 @@ class Version:
     """An application's deployment has made it. A node with undeclared data refuses that, but never a rollback."""
     deployed: Annotated[tuple[str, ...] | None, SPARSE] = field(default=None, compare=False)
     """The path's folders that deployments fill. Each version passes them on. None: not known to the version's node."""
+
+    data: Annotated[DataLineage | None, SPARSE] = field(default=None, compare=False)
+    """Of an application, once it has had a migration in maintenance."""
 
     def __bool__(self) -> bool:
         """Return whether this is a real version, and not `NO_VERSION`."""

@@ -55,6 +55,7 @@ def remove_account(name: str) -> None:
     if os.path.ismount(layout.data_folder(name)):
         raise OSError(errno.EBUSY, "its mirror has not ended yet")
     shutil.rmtree(layout.health_file(name).parent, ignore_errors=True)
+    shutil.rmtree(layout.top_folder(name) / layout.BUILDS, ignore_errors=True)
     if any(files for _, _, files in os.walk(layout.top_folder(name))):
         set_aside(layout.top_folder(name), name)
     elif layout.top_folder(name).exists():

@@ -4,6 +4,7 @@
 systemd starts it as the application's user. It reads the command from the release's own `farm-app.toml`, so commands
 change and roll back with the files, node by node. The process `run`, followed by `--`, runs the arguments after that.
 The process `shell` opens the database that follows `--`, and passes further arguments to its client.
+The process `probe` is `migrate` on data that are read-only, or thrown away.
 The process `unlink` turns the links to the upload folders after `--` into plain folders again.
 """
 
@@ -20,7 +21,7 @@ from pathlib import Path
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.findings.catalogue.provisions import NO_SUCH_DATABASE
 from farmd.config.app.reader import load_app
-from farmd.config.app.values import PREPARE, WEB, AppConfig, Worker
+from farmd.config.app.values import MIGRATE, PREPARE, WEB, AppConfig, Worker
 from farmd.config.upload_folders import application_uploads
 from farmd.model.databases import LOGIN_PREFIX, Login
 from farmd.modules.apps import layout
@@ -30,7 +31,7 @@ from farmd.modules.apps.database_variables import client_command, database_varia
 from farmd.modules.apps.places import CONFINED_MARK
 from farmd.modules.apps.upload_links import link_uploads, unlink_uploads
 
-UNLINK, SHELL = "unlink", "shell"
+UNLINK, SHELL, PROBE = "unlink", "shell", "probe"
 _DEFAULTS = {
     "LANG": "C.UTF-8",
     "PYTHONUNBUFFERED": "1",  # Else the journal gets a line only when a buffer is full.
@@ -102,12 +103,16 @@ def main(words: Sequence[str]) -> str | None:
             return None
         app = load_app(Path())
         for folder in app.uploads:
-            link_uploads(Path(folder), application_uploads(name) / folder)
-        if app.data:
+            target = application_uploads(name) / folder
+            if process not in (PREPARE, PROBE) or os.access(target, os.W_OK):
+                link_uploads(Path(folder), target)
+            elif not os.path.lexists(folder):  # A build comes before the modules have a new upload folder.
+                os.makedirs(folder)
+        if app.data and process != PROBE:
             link_data(app.mirrored, Path(), layout.data_folder(name))
         if process == WEB:
             write_health_file(app, layout.health_file(name))
-        argv = arguments[1:] if process == "run" else argv_of(app, process)
+        argv = arguments[1:] if process == "run" else argv_of(app, MIGRATE if process == PROBE else process)
         environment = environment_of(app, int(port), os.environ)
         if process == SHELL:
             argv, variables = _shell_command(app, arguments[1], os.environ)

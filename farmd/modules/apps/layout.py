@@ -4,6 +4,7 @@
 /srv/farm/NAME/           root's; only the application's group may enter
 /srv/farm/NAME/release/   the shared path, and what `prepare` builds
 /srv/farm/NAME/home/      `$HOME`, which stays on its node
+/srv/farm/NAME/builds/N/  a release folder and a home that are not live: the next ones, or earlier ones
 /srv/farm/NAME/uploads/   the upload folders, to which the release has links
 /srv/farm/NAME/data/      with `data`, in their place: the mirror, to which the release has links
 /srv/farm/NAME/strays.json   root's record of the files that the application has written on this node only
@@ -25,6 +26,9 @@ UNITS = Path("/run/systemd/system")
 PORTS = INNER_PORTS
 """Each application gets an even one, and the next for its static files."""
 UNIT_PREFIX = "farm-app-"
+BUILDS = "builds"
+RELEASE_PART, HOME_PART = "release", "home"
+"""The two folders of a build."""
 
 
 def user(name: str) -> str:
@@ -50,7 +54,12 @@ def application_at(path: str) -> str:
 
 def home(name: str) -> Path:
     """Return the home directory of the application's user."""
-    return top_folder(name) / "home"
+    return top_folder(name) / HOME_PART
+
+
+def data_copies(name: str) -> Path:
+    """Return the folder in the mirror that has the copies of the application's SQLite databases."""
+    return data_folder(name) / ".farm-copies"
 
 
 def secrets_file(name: str, state_dir: Path = DEFAULT_STATE_DIR) -> Path:
@@ -72,8 +81,18 @@ def unit(name: str, process: str) -> str:
 
 
 def command_unit(name: str) -> str:
-    """Return the transient unit in which the application's `prepare` or `migrate` runs."""
+    """Return the transient unit in which the application's `migrate` runs, or a trial of its web process."""
     return f"{UNIT_PREFIX}{name}.command.service"
+
+
+def probe_unit(name: str) -> str:
+    """Return the transient unit in which a deployment asks whether the application has anything to migrate."""
+    return f"{UNIT_PREFIX}{name}.probe.service"
+
+
+def prepare_unit(name: str) -> str:
+    """Return the transient unit in which the application's `prepare` runs."""
+    return f"{UNIT_PREFIX}{name}.prepare.service"
 
 
 def port_guards(name: str) -> dict[str, Path]:
@@ -94,7 +113,7 @@ def worker_health_file(unit_name: str) -> Path | None:
 
 
 def prepared_mark(name: str) -> Path:
-    """Return the file that exists once `prepare` has succeeded for a release on this node."""
+    """Return the file that exists once a prepared release is live on this node."""
     return top_folder(name) / "prepared"
 
 

@@ -15,6 +15,9 @@ from farmd.config.app.values import HOME
 CONFINED_MARK = ".farm-confined"
 """A deployment adds this file to the release. Those of release 7227c079 lack it, and may write anywhere."""
 
+BUILD_MARK = ".farm-build"
+"""A file of root's in the release folder and in the home, which names their build."""
+
 _SCRATCH = ("tmp", "log", "logs")
 _NEXT = (".next/cache", ".next/server")
 """Next.js keeps optimized images and fetched data in the first, and the pages that it regenerates in the second."""
@@ -37,6 +40,7 @@ _TOOLS = (
     *("~/.local/bin", "~/.local/lib", "~/.local/share/uv", "~/.local/share/virtualenvs", "~/.pyenv"),
     *("~/.bundle", "~/.gem", "~/.local/share/gem", "~/.rbenv", "~/.composer", "~/.config/composer"),
     *("~/.config/nextjs-nodejs", "~/.config/go", "~/go", "~/.cargo", "~/.rustup", "~/.m2", "~/.gradle"),
+    f"{HOME}/{BUILD_MARK}",
     *("~/.bash_history", "~/.python_history", "~/.irb_history", "~/.node_repl_history", "~/.lesshst"),
 )
 _BUILDS = (

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import shlex
 import sys
+from pathlib import Path
 
 from farmd.host import landlock
 from farmd.modules.apps import layout
@@ -49,6 +50,11 @@ def service_settings(name: str) -> list[tuple[str, str]]:
         *(("BPFProgram", f"{hook}:{pin}") for hook, pin in layout.port_guards(name).items()),
     ]
     return [*settings, *_SANDBOX.items()]
+
+
+def build_settings(name: str, build: Path) -> list[tuple[str, str]]:
+    """Return the further settings with which a process sees the folders of `build` in place of the live ones."""
+    return [("BindPaths", f"{build / live.name}:{live}") for live in (layout.folder(name), layout.home(name))]
 
 
 def launcher_argv(name: str, port: int, process: str) -> list[str]:

@@ -52,11 +52,11 @@ def _merge(source: Path, target: Path) -> None:
     for entry in list(source.iterdir()):
         place = target / entry.name
         if not os.path.lexists(place):
-            entry.rename(place)
+            shutil.move(entry, place)  # A build is a mount of its own.
         elif entry.is_dir() and not entry.is_symlink() and place.is_dir():
             _merge(entry, place)
         elif entry.is_file() and place.is_file() and filecmp.cmp(entry, place, shallow=False):
             entry.unlink()
         else:
-            entry.rename(place.with_name(f"{place.stem}{CONFLICT_MARK}{time.time_ns()}{place.suffix}"))
+            shutil.move(entry, place.with_name(f"{place.stem}{CONFLICT_MARK}{time.time_ns()}{place.suffix}"))
     source.rmdir()

@@ -128,6 +128,8 @@ def _step_lines(step: SyncStep, *, is_whole: bool) -> Iterator[tuple[str, Any]]:
             yield f"{node}: runs {values['key']} as {values['user']}", "progress"
         case "output":
             yield f"{node}:   {values['line']}", "progress"
+        case "build-kept":
+            yield f"{node}: takes the kept build, which has earlier secrets: {values['cause']}", "warning"
         case "write-refused":
             yield f"{node}: {values['cause']}. {values['next_step']}", "warning"
         case "unprotected":

@@ -27,6 +27,7 @@ from farmd.base.findings.catalogue.sync import (
     UNKNOWN_SYNC_WORD,
 )
 from farmd.base.findings.finding import Finding
+from farmd.base.net.codec import from_json
 from farmd.base.net.rpc_format import Message
 from farmd.base.places import NAMED, NAMED_KEY
 from farmd.base.privacy import HIDDEN
@@ -50,6 +51,7 @@ from farmd.files.shared_paths.gate import SyncGate
 from farmd.files.shared_paths.settings import SyncSettings
 from farmd.host.launch import LastingProcess
 from farmd.model.cluster.nodes import Role
+from farmd.model.migrations import DataLineage
 from farmd.model.plans import Consent
 from farmd.model.runtime.callers import AccessRole
 from farmd.model.runtime.events import EventType
@@ -57,7 +59,7 @@ from farmd.model.sync import CONSOLE_LINK, SyncData
 
 UNIT = "farm-sync.service"
 _CONDITION = "shared-paths"
-_ACTIONS = ("publish", "compare", "rollback", "discard", "deploy", "clear", "describe", "export")
+_ACTIONS = ("publish", "compare", "rollback", "discard", "deploy", "clear", "describe", "export", "restate")
 _LONGEST_CAUSE = 500
 _ANSWER_S = 2.0
 _ENGINE_S = 0.02
@@ -294,6 +296,10 @@ class SharedPaths(Controller):
         roll: str = "",
         prefers_turns: bool = False,
         is_exact: bool = False,
+        only_builds: bool = False,
+        is_migration_empty: bool = False,
+        data: dict[str, Any] | None = None,
+        failure: str = "",
     ) -> Prepared:
         """Start a job on shared paths: publish, compare, rollback, discard or deploy.
 
@@ -308,7 +314,21 @@ class SharedPaths(Controller):
             raise UNKNOWN_SYNC_WORD.error(name="action", word=f"{action!r} with a source", known=["deploy"])
         by = commanded_by() or ""
         sync_request = calls.SyncRequest(
-            paths, accept, note[:200], by, scan, version, source, owner, roll, prefers_turns, is_exact
+            paths,
+            accept,
+            note[:200],
+            by,
+            scan,
+            version,
+            source,
+            owner,
+            roll,
+            prefers_turns,
+            is_exact,
+            only_builds,
+            is_migration_empty,
+            _lineage(data) if data else None,
+            failure[:_LONGEST_CAUSE],
         )
         plan = sync_plan(action, sync_request, self._config.me.name, self._data()["version"])
         return Prepared(plan, partial(self._call_agent, calls.BeginSyncJob(action, sync_request)))
@@ -331,6 +351,13 @@ class SharedPaths(Controller):
             for rejected in history.get("rejected", ()):
                 rejected["cause"] = HIDDEN  # Release 7227c079 has stored causes that quote a command without marks.
         return history
+
+
+def _lineage(data: Mapping[str, Any]) -> DataLineage:
+    try:
+        return from_json(DataLineage, data, is_strict=True)
+    except (LookupError, TypeError, ValueError):
+        raise UNKNOWN_SYNC_WORD.error(name="data", word="this object", known=["schema", "copies", "stamp"]) from None
 
 
 def _gated_groups(config: FarmConfig) -> frozenset[int]:

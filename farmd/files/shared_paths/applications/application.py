@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Loads the release of an application from a `farm-app.toml`: prepare, migrate, restart.
+"""Runs the commands of an application from a `farm-app.toml`: prepare, migrate, and the restart.
 
 The agent is root, so it only asks systemd to start the launcher. That reads the commands as the application's user.
 """
@@ -11,6 +11,7 @@ import os
 import time
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
+from pathlib import Path
 
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.durable import replace_file
@@ -21,9 +22,8 @@ from farmd.base.terminal import printable
 from farmd.client import Client
 from farmd.config.app.values import APP_FILE, MIGRATE, PREPARE, WEB
 from farmd.config.shared_paths import RELEASE_TIMEOUT_S, SharedPath
-from farmd.files.shared_paths import trees
 from farmd.files.shared_paths.applications import services
-from farmd.files.shared_paths.applications.application_data import add_strays, note_prepare
+from farmd.files.shared_paths.applications.application_data import add_strays
 from farmd.files.shared_paths.applications.application_refusals import is_confined, refusal_error, refused_since_prepare
 from farmd.files.shared_paths.applications.release_commands import run_shown
 from farmd.files.shared_paths.applications.services import LoadedService
@@ -38,15 +38,48 @@ _FIRST_START_S = 30.0
 _ANSWER_S = 10.0
 _POLL_S = 0.1
 _LAST_LINES = 40
+_BESIDE_THE_LIVE_RELEASE = (("CPUWeight", "20"), ("OOMScoreAdjust", "500"))
+"""All nodes build at once while they serve. If memory runs out, the build ends, and not the site."""
+
+
+def prepare_build(
+    shared: SharedPath,
+    me: str,
+    daemon: Client,
+    digest: Callable[[bytes], str],
+    build: Path,
+    report: Callable[..., None],
+) -> str:
+    """Run `prepare` in the folders of `build` on this node, `me`, and return its `build_settings`. Raises FarmError."""
+    name = shared.application
+    if not os.path.lexists(build / layout.RELEASE_PART / APP_FILE):
+        return build_settings(name, digest)
+    _await_daemon(shared, me)
+    _await_packages(daemon)
+    baked_in = build_settings(name, digest)
+    settings = [*units.build_settings(name, build), *_BESIDE_THE_LIVE_RELEASE]
+    if shared.has_data:  # It runs on all nodes, and must work alike where the data are not.
+        settings.append(("TemporaryFileSystem", f"{layout.data_folder(name)}:mode=0777"))
+    _run_once(shared, PREPARE, me, report, more_settings=settings)
+    return baked_in
+
+
+def build_settings(name: str, digest: Callable[[bytes], str]) -> str:
+    """Return the `digest` of what a build of the application `name` depends on, besides its release."""
+    texts = []
+    for path in (layout.secrets_file(name), Path("/etc/os-release")):
+        with suppress(FileNotFoundError):
+            texts.append(path.read_bytes())
+    return digest(b"".join(texts))
 
 
 def load_application(
     shared: SharedPath, me: str, daemon: Client, report: Callable[..., None], *, migrates: bool, is_tentative: bool
 ) -> None:
-    """Make the application of the path `shared` run its live files on this node, `me`. Raises FarmError.
+    """Make the application of the path `shared` run its live build on this node, `me`. Raises FarmError.
 
-    Runs `prepare`, with `migrates` also `migrate`, and has the local farmd, `daemon`, restart the processes. `report`
-    gets the steps and the output. If the switch `is_tentative`, a first start on this node is awaited, too.
+    With `migrates` it runs `migrate`. Then the local farmd, `daemon`, restarts the processes. `report` gets the steps
+    and the output. If the switch `is_tentative`, a first start on this node is awaited, too.
     """
     name = shared.application
     mark = layout.prepared_mark(name)
@@ -57,16 +90,9 @@ def load_application(
             mark.unlink(missing_ok=True)
             return
         _await_daemon(shared, me)
-        _await_packages(daemon)
-        try:
-            _run_once(shared, PREPARE, me, report)
-        finally:
-            note_prepare(layout.folder(name))
         if migrates:
             _take_data(shared, me)
             _run_once(shared, MIGRATE, me, report)
-        # The ledger is about to say that this node owes no `prepare`, which must hold after a power cut.
-        trees.flush_all(layout.folder(name))
         is_first = not mark.exists()
         replace_file(mark, b"")
     except OSError as error:
@@ -135,20 +161,23 @@ def _take_data(shared: SharedPath, me: str) -> None:
 
 
 def _run_once(
-    shared: SharedPath, process: str, me: str, report: Callable[..., None], arguments: Sequence[str] = ()
+    shared: SharedPath,
+    process: str,
+    me: str,
+    report: Callable[..., None],
+    arguments: Sequence[str] = (),
+    more_settings: Sequence[tuple[str, str]] = (),
 ) -> None:
     """Run a `process` such as `migrate` of the application of `shared` in a unit. Raises FarmError if it fails."""
     name = shared.application
     timeout_s = shared.releases[0].timeout_s if shared.releases else RELEASE_TIMEOUT_S
-    unit = layout.command_unit(name)
-    with suppress(FarmError):  # That of an agent that was killed may still run.
+    unit = layout.prepare_unit(name) if process == PREPARE else layout.command_unit(name)
+    with suppress(FarmError):  # That of a killed agent, or of a cancelled deployment, may still run.
         asyncio.run(systemd.stop(unit, timeout_s))
     settings = [*units.service_settings(name), ("RuntimeMaxSec", f"{timeout_s:g}"), ("TimeoutStopSec", "5")]
-    if shared.has_data and process == PREPARE:  # It runs on all nodes, and must work alike where the data are not.
-        settings.append(("TemporaryFileSystem", f"{layout.data_folder(name)}:mode=0777"))
     argv = ["systemd-run", "--quiet", "--collect", "--wait", "--pipe", f"--unit={unit}"]
     argv += [f"--description=farmd: {process} of the application {name}"]
-    argv += [f"--property={key}={value}" for key, value in settings]
+    argv += [f"--property={key}={value}" for key, value in (*settings, *more_settings)]
     argv += ["--", *units.launcher_argv(name, 0, process), *arguments]
     report("command", key=process, user=layout.user(name))
     refused: set[str] = set()
@@ -159,8 +188,6 @@ def _run_once(
             refused.update(refused_places([line], layout.folder(name)))
 
     if cause := run_shown(argv, timeout_s, show):
-        with suppress(FarmError):
-            asyncio.run(systemd.stop(unit, timeout_s))
         if refused:
             raise refusal_error(name, refused)
         raise RELEASE_COMMAND_FAILED.error(key=process, path=name, me=me, cause=cause)

@@ -2,7 +2,7 @@
 """Finds the data that an application has on this node only: stray files and databases. Raises OSError.
 
 A *stray* file was written by the application, outside its uploads and disposable folders. What `prepare` builds is told
-from it by time: the *record* lists the strays at each switch, and is touched after each `prepare`.
+from it by time: the *record* lists the strays at each switch, and is touched after it.
 """
 
 from __future__ import annotations
@@ -65,9 +65,10 @@ def without_data(release: Manifest) -> Manifest:
 
 
 def note_prepare(release: Path) -> None:
-    """Note that what is new in the folder `release` since the switch was built by `prepare`."""
-    with suppress(FileNotFoundError):
-        _touch_record(release, _record_file(release).stat().st_mtime_ns)
+    """Note that what is in the folder `release` now, and not in the record, was built by `prepare`."""
+    if not _record_file(release).exists():
+        replace_file(_record_file(release), b"[]")
+    _touch_record(release, _record_file(release).stat().st_mtime_ns)
 
 
 def add_strays(release: Path, folders: Iterable[str]) -> None:
@@ -120,6 +121,11 @@ class NodeLocalData:
         for top in self._tops(with_changes=True):
             names.update(filter(self._is_database, islice(self._files_in(top, ()), _MOST_FILES)))
         return [readable(name) for name in sorted(names)[:_MOST_NAMES]]
+
+    def files(self) -> Iterator[str]:
+        """Yield each file that the application has added, and may not lose."""
+        for top in self._tops(with_changes=False):
+            yield from self._strays_in(top, ())
 
     def uploaded_databases(self, coming: Collection[str] = ()) -> list[str]:
         """Return a database file for each upload folder that has one. The folders `coming` are about to be such."""

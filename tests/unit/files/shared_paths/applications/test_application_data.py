@@ -1,99 +1,26 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Real sync agents name the data that an application has on one node, and refuse a release that leaves it so.
-
-No user is made and no unit runs: `prepare` is a function here.
-"""
+"""Real sync agents name the data that an application has on one node, and refuse a release that leaves it so."""
 
 import json
 import os
-import sqlite3
 import time
-from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from farmd.base.programs import CommandEnd
-from farmd.config.shared_paths import SharedPath
 from farmd.files.shared_paths.agent_calls import SyncRequest
-from farmd.files.shared_paths.applications.application_data import note_prepare
 from farmd.files.shared_paths.deployment import ReleaseJob
-from farmd.files.shared_paths.gate import SyncGate
-from farmd.files.shared_paths.trees import TICK_NS
 from farmd.modules.apps.places import CONFINED_MARK
-from tests.unit.files.shared_paths.cluster import Cluster, Deploying
+from tests.unit.files.shared_paths.applications.shop import Shop, make_database, write
 
-APP = 'name = "shop"\nhosts = ["shop.example.com"]\nweb.command = "true"\nprepare = "build"\n'
 FILES, DATABASE = "application-files-on-one-node", "application-database-on-one-node"
-
-
-def next_tick():
-    """Wait until a file would get a later time than all so far."""
-    time.sleep(TICK_NS / 1e9)
-
-
-def make_database(path):
-    path.parent.mkdir(parents=True, exist_ok=True)
-    with closing(sqlite3.connect(path)) as database:
-        database.execute(f"create table t{time.time_ns()} (id)")
-
-
-class Shop:
-    def __init__(self, folder):
-        self.source = folder / "source"
-        (self.source / "public").mkdir(parents=True)
-        self.cluster = Cluster(folder, 2, (SharedPath("site", application="shop"),))
-        self.first, self.second = self.cluster.agents
-        self.also_prepare = lambda agent: None
-
-    def load(self, _shared, me, *_, **__):
-        agent = self.first if me == "node1" else self.second
-        agent.write("made/always", "built")
-        agent.write("venv2/pyvenv.cfg", "")
-        self.also_prepare(agent)
-        note_prepare(agent.site)
-        (agent.home / "prepared").touch()
-        next_tick()
-
-    def begin_as_release_7227c079(self):
-        """Publish a release without the mark. The second node has files from before its `prepare`, and after."""
-        self.first.write("farm-app.toml", APP)
-        self.first.write("public/index.html", "")
-        self.first.do(paths=["site"])
-        for name in ("media/old.png", "staticfiles/old.css", "tmp/pid", "venv2/lib/a.py"):
-            self.second.write(name, "")
-        next_tick()
-        for agent in self.cluster.agents:
-            (agent.site / "farm-app.toml").chmod((agent.site / "farm-app.toml").stat().st_mode)  # As a switch does.
-            self.load(None, agent.settings.me)
-            (agent.home / "strays.json").unlink(missing_ok=True)
-        self.second.write("public/new.txt", "")
-        self.second.write("notes/a", "", "home")
-        self.second.write(".cache/a", "", "home")
-
-    def deploy(self, lines="", end="commit"):
-        """Return the error's code, or None."""
-        (self.source / "farm-app.toml").write_text(f"{APP}{lines}\n# {time.time_ns()}")
-        deploying = Deploying(self.first, self.source)
-        for node in self.first.node.members:
-            deploying.job.turns.commands.put(("switch", node))
-        self.deploying = deploying
-        return deploying.end(end)
-
-    def findings(self, agent):
-        tree = agent.node.trees["site"]
-        agent.poll()
-        agent.node.refresh(tree, scan=True)
-        status = {"paths": [agent.node.path_status(tree)], "lagging": [], "silent": {}, "sure_ns": 1}
-        findings = SyncGate(0, status).findings(agent.settings.me, has_lease=True)
-        return {finding.kind.code: list(finding.values["names"]) for finding in findings}
 
 
 @pytest.fixture
 def shop(tmp_path, monkeypatch):
-    monkeypatch.setattr("farmd.files.shared_paths.live.make_account", lambda name: None)
-    shop = Shop(tmp_path)
-    monkeypatch.setattr("farmd.files.shared_paths.node.load_application", shop.load)
+    shop = Shop(tmp_path, monkeypatch)
     shop.begin_as_release_7227c079()
     yield shop
     shop.cluster.close()
@@ -180,7 +107,7 @@ def test_a_database_of_the_release_counts_once_it_is_written(shop):
 
 
 def test_a_database_that_prepare_makes_fails_the_switch(shop):
-    shop.also_prepare = lambda agent: make_database(agent.site / "made/a.db")
+    shop.also_prepare = lambda release: make_database(release / "made/a.db")
 
     shop.deploy(DECLARED, end="abort")
 
@@ -198,7 +125,8 @@ def test_a_refusal_in_the_journal_is_named_until_the_next_release_is_prepared(sh
         "__REALTIME_TIMESTAMP": str(time.time_ns() // 1000),
         "MESSAGE": f"PermissionError: [Errno 13] Permission denied: '{shop.first.site}/exports'",
     }
-    monkeypatch.setattr("farmd.base.programs.run", lambda *_: CommandEnd(0, f"{json.dumps(entry)}\n", ""))
+    journal = SimpleNamespace(run=lambda *_: CommandEnd(0, f"{json.dumps(entry)}\n", ""))
+    monkeypatch.setattr("farmd.files.shared_paths.applications.application_refusals.programs", journal)
 
     shop.first.upkeep.read_refusals()
     assert shop.findings(shop.first) == {"application-write-refused": ["exports"]}
@@ -210,9 +138,9 @@ def test_a_refusal_in_the_journal_is_named_until_the_next_release_is_prepared(sh
 
 def test_a_clock_that_is_set_back_turns_no_build_into_data(shop):
     declared = 'disposable = ["media", "public", "~/notes"]'
-    shop.also_prepare = lambda agent: agent.write("assets/once.css", "built")
+    shop.also_prepare = lambda release: write(release, "assets/once.css", "built")
     assert shop.deploy(declared) is None
-    shop.also_prepare = lambda agent: None
+    shop.also_prepare = lambda release: None
     before_the_step_s = time.time() + 3600
     for path in (shop.first.site / "assets/once.css", shop.first.home / "strays.json"):
         os.utime(path, (before_the_step_s, before_the_step_s))
