@@ -61,6 +61,7 @@ if TYPE_CHECKING:
     from farmd.model.journal import JournalData
     from farmd.model.libvirt_needs import GuestNeeds, GuestObstaclesData
     from farmd.model.maintenance import SuspensionData
+    from farmd.model.migrations import RehearsalData
     from farmd.model.mirror_change import MirrorChangeData, MirrorChangePlan
     from farmd.model.module_options import KeptServicesData, MirrorOptions, ModuleOrderedData, ReadyOptions
     from farmd.model.new_standby import StandbyOrder
@@ -665,6 +666,10 @@ class Client:
     def back_up(self, module: str) -> Answer[BackupData]:
         """Have this node, the standby of `module`, begin a backup. `module` tells when it has ended."""
         return self._change("POST", f"{module_path(module)}/backup", "Backup", {})
+
+    def rehearse(self, module: str, order: Mapping[str, Any]) -> Answer[RehearsalData]:
+        """Have this standby of `module` rehearse a migration. Repeat the `order` until the answer has a result."""
+        return self._call("PUT", f"{module_path(module)}/rehearsal", "Rehearsal", dict(order))
 
     def start_restore_task(self, restore: str, task: str, job: dict[str, Any] | None = None) -> Answer[Operation]:
         """Start a task of the restore named `restore` on this node. The first one needs the `job`."""

@@ -96,6 +96,11 @@ def users_of(application: str) -> tuple[str, str]:
     return f"{application}_a", f"{application}_b"
 
 
+def reader_of(application: str) -> str:
+    """Return the user who can only read, with whom a deployment finds out whether there is anything to migrate."""
+    return f"{application}_r"
+
+
 def incoming_name(name: str) -> str:
     """Return the database into which a dump is loaded before it takes the place of the database `name`."""
     return f"{name}__incoming"

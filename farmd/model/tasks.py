@@ -7,6 +7,7 @@ from typing import Any, TypedDict
 
 PACKAGES_TASK = "packages"
 DATABASE_TASK = "database"
+MIGRATION_TASK = "migration"
 BACKUP_TASK = "backup"
 REPOSITORY_TASK = "repository"
 """Only asks the repository of the backups, and so does not wait for a backup that runs."""

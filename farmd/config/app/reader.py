@@ -70,6 +70,8 @@ def parse_app(text: str, path: Path = Path(APP_FILE)) -> AppConfig:
         databases=tuple(_build_database(file.name, Product(name), table) for name, table in file.databases.items()),
         database_variables={Product(name): dict(table.variables) for name, table in file.databases.items()},
         random_secrets=tuple(dict.fromkeys(file.random_secrets)),
+        migration=file.migration,
+        start_timeout_s=file.web.start_timeout,
     )
 
 
@@ -97,6 +99,9 @@ def _key_errors(file: AppFile) -> Iterator[ValidationError]:
         if "health_timeout" in worker.model_fields_set and not worker.health:
             cause, step = '"health_timeout" has no effect without "health"', "Add that command, or remove this key."
             yield ValidationError(("worker", name, "health_timeout"), cause, step, EntryPart.KEY)
+    if "migration" in file.model_fields_set and not file.migrate:
+        cause, step = '"migration" has no effect without "migrate"', "Add that command, or remove this key."
+        yield ValidationError(("migration",), cause, step, EntryPart.KEY)
     for name, timer in file.timer.items():
         if not timer.timeout:
             yield ValidationError(("timer", name, "timeout"), '"timeout" is 0', 'Write a duration such as "10m".')

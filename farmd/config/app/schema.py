@@ -19,7 +19,7 @@ from farmd.config.app.value_types import (
     StopSignal,
     Variable,
 )
-from farmd.config.app.values import HEALTH_TIMEOUT_S, STOP_TIMEOUT_S, TIMER_TIMEOUT_S, Instances
+from farmd.config.app.values import HEALTH_TIMEOUT_S, START_TIMEOUT_S, STOP_TIMEOUT_S, TIMER_TIMEOUT_S, Instances
 from farmd.config.farm.schema import Name, Table, choice
 from farmd.config.module.value_types import (
     MAX_PACKAGES,
@@ -30,6 +30,7 @@ from farmd.config.module.value_types import (
     PackageName,
     timeout_from,
 )
+from farmd.model.migrations import MigrationWay
 
 MAX_HOSTS = 100
 MAX_ENTRIES = 16
@@ -41,6 +42,9 @@ class WebTable(Table):
 
     command: AppCommand
     """Serves plain HTTP at `0.0.0.0:$PORT`, and stays in the foreground."""
+    start_timeout: Annotated[float, timeout_from(1)] = START_TIMEOUT_S
+    """How long it may take from its start until the page `health` answers, from 1 s to an hour. It holds for
+    deployments, rollbacks and restarts."""
 
 
 class WorkerTable(Table):
@@ -113,10 +117,14 @@ class AppFile(Table):
     health: HealthPage = "/"
     """The page that each node's check asks for, under the first of `hosts`. Its status must be 200 to 399."""
     prepare: AppCommand = ""
-    """Runs on each node when that has got another release, before the processes restart. What it builds stays on its
-    node."""
+    """Builds each release on all nodes at once, [in a folder of its own](applications.md#builds), while the old one
+    serves."""
     migrate: AppCommand = ""
-    """Runs once for each new release, on the first node to get it, after `prepare`. No rollback undoes it."""
+    """Brings the data up to date, once for each new release. farmd [rehearses it](../how-to/migrations.md) first, so it
+    must be harmless to repeat."""
+    migration: Annotated[MigrationWay, choice(MigrationWay, tuple(MigrationWay))] = MigrationWay.AUTO
+    """`"rolling"`: the old release serves beside the new schema. `"maintenance"`: it never does. `"auto"`: the
+    rehearsal decides; for a database that farmd does not run, that means `"rolling"`."""
     static: Annotated[dict[str, ReleaseFolder], Field(max_length=MAX_ENTRIES)] = Field(default={})
     """Folders of the application that nginx serves, by the beginning of the URL's path: `{ "/static/" =
     "staticfiles" }`."""

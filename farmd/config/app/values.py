@@ -9,6 +9,8 @@ from enum import StrEnum
 from pathlib import Path
 
 from farmd.model.databases import Database, Product
+from farmd.model.migrations import MigrationWay
+from farmd.model.rolling import APP_CHECK_S
 
 APP_FILE = "farm-app.toml"
 APPS_FOLDER = Path("/srv/farm")
@@ -16,6 +18,7 @@ HOME = "~"
 """Stands for `$HOME` in the name of a disposable folder."""
 DATABASE_PLACES = ("url", "host", "port", "name", "user", "password")
 """The placeholders, such as `{host}`, that a value in a database's `variables` may contain."""
+START_TIMEOUT_S = float(APP_CHECK_S)
 STOP_TIMEOUT_S = 60.0
 HEALTH_TIMEOUT_S = 30.0
 TIMER_TIMEOUT_S = 3600.0
@@ -113,6 +116,8 @@ class AppConfig:
     database_variables: Mapping[Product, Mapping[str, str]] = field(default_factory=dict)
     """Further variables, whose values have places such as `{password}`."""
     random_secrets: tuple[str, ...] = ()
+    migration: MigrationWay = MigrationWay.AUTO
+    start_timeout_s: float = START_TIMEOUT_S
 
     def database_named(self, wanted: str) -> tuple[Database, str]:
         """Return the database that a person calls `wanted`, and its name in its server. Raises NotFound.

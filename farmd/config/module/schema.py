@@ -411,6 +411,8 @@ class ApplicationTable(Table):
     """The application. Each node keeps a user, a folder and units for it."""
     data: DataPlace = ""
     """Mode `mirror`: the `data` of its `farm-app.toml`. A release with another one is refused."""
+    start_timeout: Duration = 0
+    """That of its web process, if that is longer than a minute."""
 
     def value(self) -> ApplicationMark:
         """Return the table as a frozen value."""

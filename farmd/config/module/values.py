@@ -385,6 +385,7 @@ class ApplicationMark:
     name: str
     data: str = ""
     """That file's `data`."""
+    start_timeout_s: float = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,6 +23,7 @@ from farmd.base.findings.catalogue.api import (
 )
 from farmd.base.findings.catalogue.footprint import LOSES_DATA, STANDBY_LACKS, WRITES_OUTSIDE
 from farmd.base.findings.finding import Finding, Severity
+from farmd.base.net.codec import to_json
 from farmd.base.privacy import private
 from farmd.base.terminal import printable_line
 from farmd.config.farm.values import FarmConfig
@@ -47,6 +48,7 @@ from farmd.model.answers import (
     PlanData,
     ProblemData,
 )
+from farmd.model.migrations import RehearsalData, RehearsalOrder
 from farmd.model.mirror_change import MirrorChangePlan, OwnerIdsData
 from farmd.model.module_options import MirrorOptions, ReadyOptions
 from farmd.model.plans import Consent
@@ -190,7 +192,13 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
             await backups.allow()
         return Operation(accepted=True, text=f"{module} may be backed up")
 
+    async def rehearse(module: str, body: RehearsalOrder) -> RehearsalData:
+        """Have this standby rehearse a migration on a clone of its replica. Repeat the call until it has a result."""
+        result = await host.trial(module).rehearse(body)
+        return RehearsalData(result=dict(to_json(result)) if result else None)
+
     return (
+        ApiRoute("/v1/modules/{module}/rehearsal", "Rehearsal", rehearse, "PUT", ADMIN, is_command=False),
         ApiRoute("/v1/modules/{module}/output", "ModuleOutput", output, least=ADMIN),
         ApiRoute("/v1/modules/{module}/journal", "ModuleJournal", partial(module_journal, host), least=ADMIN),
         ApiRoute("/v1/checks", "CheckOutcomes", run_checks, "POST", CONTROL, is_command=False),

@@ -21,9 +21,18 @@ from farmd.daemon.runtime.routes import ApiRoute, NoBody
 from farmd.host import tasks
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.model.runtime.callers import AccessRole
-from farmd.model.tasks import BACKUP_TASK, DATABASE_TASK, PACKAGES_TASK, REPOSITORY_TASK, TaskData, task_unit
+from farmd.model.tasks import (
+    BACKUP_TASK,
+    DATABASE_TASK,
+    MIGRATION_TASK,
+    PACKAGES_TASK,
+    REPOSITORY_TASK,
+    TaskData,
+    task_unit,
+)
 
 _MODULES = {PACKAGES_TASK: "farmd.host.installing", DATABASE_TASK: "farmd.modules.databases"}
+_MODULES[MIGRATION_TASK] = "farmd.modules.databases.migrating"
 _MODULES |= dict.fromkeys((BACKUP_TASK, REPOSITORY_TASK), "farmd.control.operations.backup.tasks")
 _DIGEST_FILE = "job.digest"
 

@@ -34,6 +34,7 @@ from farmd.base.terminal import printable_line
 from farmd.mirror.sandbox import application, files, network, units
 from farmd.mirror.sandbox.cause import cause_in, paths_in, quoted
 from farmd.mirror.sandbox.job import SandboxApplication, SandboxJob, TrialOutcome
+from farmd.model.migrations import RehearsalOrder
 from farmd.modules.checks.probe import CheckFailed
 
 _QUERY_S = 4 * 3600.0
@@ -75,7 +76,9 @@ def _run_drill(job: SandboxJob) -> TrialOutcome:
     left_out = _enter_sandbox(job)
     oom_kills = _oom_kills()
     began_s = time.monotonic()
-    if job.application is None:
+    if job.rehearsal:
+        outcome = _rehearse(job, job.rehearsal, left_out)
+    elif job.application is None:
         status, message = _run_script(job, job.request.within_s, as_owner=True)
         outcome = TrialOutcome(status == 0, message)
     else:
@@ -110,6 +113,21 @@ def _enter_sandbox(job: SandboxJob) -> list[Path]:
     return [*left_out, *(Path(os.path.realpath(path)) for path in (*sockets, "/dev", "/sys", "/proc/sys"))]
 
 
+def _rehearse(job: SandboxJob, order: RehearsalOrder, left_out: Sequence[Path]) -> TrialOutcome:
+    """Start the database's server, if the job has one, and rehearse a migration."""
+    from farmd.mirror.sandbox.rehearsal import rehearse  # A drill needs none of its imports.
+
+    if job.application:
+        try:
+            asyncio.run(application.start(job.application, job.request.within_s))
+        except CheckFailed as error:
+            return TrialOutcome(False, f"the database does not start on the clone: {printable_line(str(error))}")
+    rehearsal = rehearse(order, job.application.reached if job.application else {})
+    if rehearsal.failure and not rehearsal.doubt:
+        rehearsal = replace(rehearsal, doubt=_lacking_path(rehearsal.failure, left_out))
+    return TrialOutcome(not rehearsal.failure, rehearsal.failure, rehearsal=rehearsal)
+
+
 def _drill_units(job: SandboxJob, wanted: SandboxApplication, left_out: Sequence[Path]) -> TrialOutcome:
     """Start the application's units, run the job's query script if it has one, and return the drill's outcome.
 
@@ -141,12 +159,18 @@ def _doubt(wanted: SandboxApplication, message: str, left_out: Sequence[Path]) -
 
     `left_out` are the server's paths that the sandbox lacks.
     """
-    for path in paths_in(message):
-        if any(map(Path(os.path.realpath(path)).is_relative_to, left_out)):
-            return f"a drill cannot use {path}"
+    if doubt := _lacking_path(message, left_out):
+        return doubt
     if not wanted.is_self_contained and network.has_called_in_vain():
         return "it tried to reach another service, and a drill has no network"
     return wanted.doubt
+
+
+def _lacking_path(message: str, left_out: Sequence[Path]) -> str:
+    for path in paths_in(message):
+        if any(map(Path(os.path.realpath(path)).is_relative_to, left_out)):
+            return f"a drill cannot use {path}"
+    return ""
 
 
 def _run_script(job: SandboxJob, within_s: float, *, as_owner: bool) -> tuple[int | None, str]:

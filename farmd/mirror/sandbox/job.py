@@ -10,6 +10,7 @@ from typing import Annotated
 from farmd.base.net.codec import FLAT, WireName
 from farmd.config.module.values import ModuleCheck
 from farmd.mirror.connection.agent_calls import TrialRequest
+from farmd.model.migrations import Rehearsal, RehearsalOrder
 from farmd.model.network.rules import Protocol
 
 STOP_PIPE = "trial-stop"
@@ -91,6 +92,8 @@ class SandboxJob:
     is_drill: bool = True
     """False: the clones are made only for the backup."""
     program: DrillProgram | None = None
+    rehearsal: RehearsalOrder | None = None
+    """Takes the place of the script. The application, if any, is then the database's server."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,3 +110,4 @@ class TrialOutcome:
     """The files that `message` names."""
     paused_ms: int = 0
     """How long the primary's writes have waited for the clone."""
+    rehearsal: Rehearsal | None = None

@@ -52,6 +52,11 @@ def _stand_in(link: dict[str, Any]) -> Iterator[str]:
 
 def has_called_in_vain() -> bool:
     """Return whether a program in the sandbox has tried to reach another host, or a closed local port."""
+    return any(calls_in_vain())
+
+
+def calls_in_vain() -> list[int]:
+    """Return numbers of which one grows with each such try."""
     rows = [line.split() for line in Path("/proc/net/snmp").read_text().splitlines()]
     counters = {
         names[0] + name: value
@@ -60,5 +65,5 @@ def has_called_in_vain() -> bool:
     }
     if (ipv6 := Path("/proc/net/snmp6")).exists():
         counters |= dict(line.split() for line in ipv6.read_text().splitlines())
-    has_asked_neighbour = bool(programs.run(["ip", "neighbour"]).output.strip())
-    return has_asked_neighbour or any(counters.get(name, "0") != "0" for name in _IN_VAIN)
+    neighbours = programs.run(["ip", "neighbour"]).output.splitlines()
+    return [len(neighbours), *(int(counters.get(name, 0)) for name in _IN_VAIN)]

@@ -16,11 +16,13 @@ from typing import Any
 from farmd.base.errors import ConfigError
 from farmd.base.findings.catalogue.applications import APPLICATION_NAME_TAKEN, NO_FREE_PORT
 from farmd.config.app.values import WEB, AppConfig, Instances
+from farmd.config.durations import duration_text
 from farmd.config.edit import Append, Remove, Set, TomlEdit, edit, values_of
 from farmd.config.toml_text import inline, key_text
 from farmd.config.upload_folders import application_uploads
 from farmd.model import schedules
 from farmd.model.databases import Database, Product
+from farmd.model.rolling import START_S
 from farmd.modules.apps import layout
 from farmd.modules.apps.jobs import jobs_module_text, timer_lines, worker_settings
 
@@ -70,6 +72,7 @@ def with_both(old: AppConfig, new: AppConfig) -> AppConfig:
         static={**new.static, **old.static},
         packages=tuple(dict.fromkeys((*new.packages, *old.packages))),
         mirrored=tuple(dict.fromkeys((*new.mirrored, *old.mirrored))),
+        start_timeout_s=max(new.start_timeout_s, old.start_timeout_s),
         workers=tuple(workers.values()),
         timers=tuple(timers.values()),
     )
@@ -140,8 +143,11 @@ def _main_module_text(app: AppConfig, port: int, pair: Mapping[str, object]) -> 
         site["https"] = False
     if app.static:
         site["static"] = {prefix: str(_real_folder(app, below)) for prefix, below in app.static.items()}
+    application = {"name": app.name, "data": app.data} if app.data else {"name": app.name}
+    if app.start_timeout_s > START_S:
+        application["start_timeout"] = duration_text(app.start_timeout_s)
     tables: dict[str, Mapping[str, object]] = {
-        "[application]": {"name": app.name, "data": app.data} if app.data else {"name": app.name},
+        "[application]": application,
         "[site]": site,
         "[[shared]]": {"path": str(folder)},
         "[[release]]": {"path": str(folder), "user": layout.user(app.name), "timeout": "30m"},
@@ -202,6 +208,8 @@ def _edits(name: str, present: Mapping[str, Any], fresh: Mapping[str, Any]) -> I
         for key in ("static", "https"):
             if site.get(key) != wanted.get(key):
                 yield Set(("site", key), wanted[key]) if key in wanted else Remove(("site", key))
+        if (start := fresh["application"].get("start_timeout")) != present["application"].get("start_timeout"):
+            yield Set(("application", "start_timeout"), start) if start else Remove(("application", "start_timeout"))
         if set(present.get("packages", ())) != set(fresh.get("packages", ())):
             yield Set(("packages",), fresh["packages"]) if "packages" in fresh else Remove(("packages",))
     timers = present.get("timer", [])

@@ -6,16 +6,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from farmd.base import programs
-from farmd.base.findings.catalogue.provisions import NEW_DATA_DO_NOT_WORK
-from farmd.base.phrases import last_line
-from farmd.base.privacy import private
-from farmd.config.app.values import MIGRATE
-from farmd.host import systemd, tasks
+from farmd.host import tasks
 from farmd.model.databases import Product, incoming_name
-from farmd.modules.apps import layout, units
 from farmd.modules.databases import loading, redis
-from farmd.modules.databases.job import TASK_UNIT, DatabaseAction, DatabaseJob
+from farmd.modules.databases.job import DatabaseAction, DatabaseJob
 from farmd.modules.databases.mariadb import MariaDb
 from farmd.modules.databases.postgresql import PostgreSql
 from farmd.modules.databases.sql_server import SqlServer
@@ -48,18 +42,7 @@ def carry_out(job: DatabaseJob) -> Mapping[str, Any] | None:
             server.move(job.source, job.target)
         case DatabaseAction.DROP:
             server.drop(job.target)
-        case DatabaseAction.MIGRATE:
-            _migrate(job.application)
     return None
-
-
-def _migrate(name: str) -> None:
-    settings = [*units.service_settings(name), ("BindsTo", TASK_UNIT)]
-    argv = units.launcher_argv(name, 0, MIGRATE)
-    end = programs.run(systemd.attached(argv, f"farmd: migrate of {name}", layout.command_unit(name), settings))
-    if end.status:
-        cause = f"`migrate` fails: {private(last_line((end.errors or end.output).encode()))}"
-        raise NEW_DATA_DO_NOT_WORK.error(application=name, cause=cause)
 
 
 if __name__ == "__main__":

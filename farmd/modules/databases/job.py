@@ -15,7 +15,7 @@ REDIS_FOLDERS = "/var/lib/farm-redis"
 
 
 class DatabaseAction(StrEnum):
-    """Each may be repeated after an interruption. `BEGIN`, `LOAD` and `MIGRATE` need no primary."""
+    """Each may be repeated after an interruption. `BEGIN` and `LOAD` need no primary."""
 
     BEGIN = "begin"
     """Get the server ready for a new mirror: start it, or for Redis write its settings."""
@@ -35,8 +35,6 @@ class DatabaseAction(StrEnum):
     """Make `target` what `source` is. Afterwards `source` may be gone."""
     DROP = "drop"
     """Delete `target`."""
-    MIGRATE = "migrate"
-    """Run the `migrate` of the application's live release."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,3 +53,42 @@ class DatabaseJob:
     target: str = ""
     path: str = ""
     directories: tuple[str, ...] = ()
+
+
+class MigrationAction(StrEnum):
+    """Each may be repeated after an interruption. Those that touch data need their primary."""
+
+    PROBE = "probe"
+    """Run `migrate` where it can only read. The result `is_empty` if it has succeeded."""
+    KEEP = "keep"
+    """Make the copy `copy` of the data."""
+    RESTORE = "restore"
+    """Make the data what `copy` has."""
+    PUT_BACK = "put back"
+    """The same with the copy that `KEEP` has just made, which may be used up."""
+    DISCARD = "discard"
+    """Delete `copy`."""
+    MIGRATE = "migrate"
+    START = "start"
+    """Start the web process at `port`, wait `within_s` until its page answers, and stop it."""
+
+
+@dataclass(frozen=True, slots=True)
+class MigrationJob:
+    """One action for `application`. Its data are `database` in the server `unit`, or else in the file's `data`."""
+
+    action: MigrationAction
+    application: str
+    build: str = ""
+    """The folder of the build whose commands run; "" for the live one."""
+    database: Database | None = None
+    unit: str = ""
+    login: Login | None = None
+    servers: tuple[str, ...] = ()
+    """The addresses of all databases that the cluster provides to it."""
+    data: str = ""
+    copy: str = ""
+    port: int = 0
+    host: str = ""
+    page: str = ""
+    within_s: float = 0.0

@@ -5,10 +5,11 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from pathlib import Path
 
 from farmd.base import programs
-from farmd.base.findings.catalogue.provisions import DATABASE_USER_TAKEN
+from farmd.base.findings.catalogue.provisions import DATABASE_USER_TAKEN, NO_SUCH_DATABASE
 from farmd.model.databases import SERVERS_OWN_DATABASES, incoming_name
 from farmd.modules.databases.sql_server import SqlServer
 
@@ -42,23 +43,14 @@ class MariaDb(SqlServer):
     def check(self) -> None:
         """Refuse foreign databases and users. farmd knows its own by their grants."""
         for user in self._users:
-            is_own = any(name.endswith(incoming_name("")) for name in self._granted(user))
-            if not is_own and self._ask(f"SELECT 1 FROM mysql.user WHERE user = '{user}'"):
-                raise DATABASE_USER_TAKEN.error(name=self._names[0], user=user)
+            self._refuse_foreign(user)
         self._check_names(self._ask("SHOW DATABASES"), self._granted(self._users[0]))
 
     def provide(self) -> list[str]:
         """Make the users and their grants first: those tell that a database is the application's."""
         login = self._job.login
         assert login is not None
-        statements = []
-        for user in self._users:
-            statements.append(
-                f"CREATE USER IF NOT EXISTS '{user}'@'%' IDENTIFIED BY '{os.urandom(24).hex()}aA1-' ACCOUNT LOCK"
-            )
-            for name in (*map(incoming_name, self._names), *self._names):
-                pattern = name.replace("_", "\\_")  # In a grant, an underscore stands for any character.
-                statements.append(f"GRANT ALL ON `{pattern}`.* TO '{user}'@'%'")
+        statements = [statement for user in self._users for statement in self._grants("ALL", user)]
         existing = self._ask("SHOW DATABASES")
         made = [name for name in self._names if name not in existing]
         statements += map(_creation, made)
@@ -76,12 +68,32 @@ class MariaDb(SqlServer):
 
     def move(self, source: str, target: str) -> None:
         """Copy `source`. No database can be renamed, and tables with triggers cannot change theirs."""
+        if source in self._ask("SHOW DATABASES"):
+            self.copy(source, target)
+
+    def copy(self, source: str, target: str) -> None:
+        """Dump and load it. Grants go by the name."""
         where = f"FROM information_schema.schemata WHERE BINARY schema_name = '{source}'"
-        for collation in self._ask(f"SELECT default_collation_name {where}"):
-            self.drop(target)
-            self._ask(f"CREATE DATABASE `{target}` COLLATE {collation}")
-            argv = ["/bin/bash", "-o", "pipefail", "-c", _COPY, "copy", _dumper(), _client(), source, target]
-            self._output_of(programs.run(argv, environment=_environment()))
+        if not (collations := self._ask(f"SELECT default_collation_name {where}")):
+            raise NO_SUCH_DATABASE.error(application=self._job.application, what=f"database {source}")
+        self.drop(target)
+        self._ask(f"CREATE DATABASE `{target}` COLLATE {collations[0]}")
+        argv = ["/bin/bash", "-o", "pipefail", "-c", _COPY, "copy", _dumper(), _client(), source, target]
+        self._output_of(programs.run(argv, environment=_environment()))
+
+    def room_for_copy(self) -> tuple[int, Path]:
+        """Return the size of their tables and indexes."""
+        names = ", ".join(f"'{name}'" for name in self._names)
+        size = "SELECT coalesce(sum(data_length + index_length), 0) FROM information_schema.tables"
+        needed, folder = self._ask(f"{size} WHERE table_schema IN ({names}); SELECT @@datadir")
+        return int(needed), Path(folder)
+
+    def admit_reader(self, password: str) -> None:
+        """Grant only reading."""
+        self._refuse_foreign(self._reader)
+        account = f"'{self._reader}'@'%'"
+        grants = self._grants("SELECT, SHOW VIEW", self._reader)
+        self._ask(";\n".join([*grants, f"ALTER USER {account} IDENTIFIED BY '{password}' ACCOUNT UNLOCK"]))
 
     def drop(self, name: str) -> None:
         """Delete it. Its connections are ended first: an open transaction would make that wait."""
@@ -94,6 +106,18 @@ class MariaDb(SqlServer):
         (data,) = self._ask("SELECT @@datadir")
         server = shutil.which("mariadbd") or "/usr/sbin/mysqld"
         return "mysql", ["/bin/sh", "-ec", _DUMP_OF_COPY, "dump", server, _client(), _dumper(), data, name]
+
+    def _refuse_foreign(self, user: str) -> None:
+        is_own = any(name.endswith(incoming_name("")) for name in self._granted(user))
+        if not is_own and self._ask(f"SELECT 1 FROM mysql.user WHERE user = '{user}'"):
+            raise DATABASE_USER_TAKEN.error(name=self._names[0], user=user)
+
+    def _grants(self, rights: str, user: str) -> Iterator[str]:
+        """Yield the statements that make the locked `user`, and give it `rights` on the application's databases."""
+        yield f"CREATE USER IF NOT EXISTS '{user}'@'%' IDENTIFIED BY '{os.urandom(24).hex()}aA1-' ACCOUNT LOCK"
+        for name in (*map(incoming_name, self._names), *self._names):
+            pattern = name.replace("_", "\\_")  # In a grant, an underscore stands for any character.
+            yield f"GRANT {rights} ON `{pattern}`.* TO '{user}'@'%'"
 
     def _granted(self, user: str) -> list[str]:
         patterns = self._ask(f"SELECT db FROM mysql.db WHERE user = '{user}' AND host = '%'")

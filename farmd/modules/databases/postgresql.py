@@ -20,6 +20,27 @@ _MARK = "made by farmd"
 _ASK_S = 600.0
 _SCRAM_ROUNDS = 4096
 _REPLACE_FILE = 'umask 027; cat >"$1.new"; sync "$1.new"; mv "$1.new" "$1"; sync "$(dirname "$1")"'
+_COPY = """\
+SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '{source}';
+SELECT format('CREATE DATABASE %I TEMPLATE %I OWNER %I', '{target}', datname, pg_get_userbyid(datdba))
+    FROM pg_database WHERE datname = '{source}' \\gexec
+REVOKE ALL ON DATABASE "{target}" FROM PUBLIC;
+SELECT format('GRANT %s ON DATABASE %I TO %s', privilege_type, '{target}',
+    CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END)
+    FROM pg_database, aclexplode(coalesce(datacl, acldefault('d', datdba))) WHERE datname = '{source}' \\gexec
+INSERT INTO pg_db_role_setting SELECT new.oid, setrole, setconfig FROM pg_db_role_setting, pg_database old,
+    pg_database new WHERE setdatabase = old.oid AND old.datname = '{source}' AND new.datname = '{target}'
+"""
+_GRANT_READING = """\
+GRANT CONNECT ON DATABASE "{name}" TO "{reader}";
+ALTER ROLE "{reader}" SET default_transaction_read_only = on;
+SELECT format('GRANT USAGE ON SCHEMA %I TO %I', nspname, '{reader}') FROM pg_namespace
+    WHERE nspname !~ '^pg_' AND NOT has_schema_privilege('{reader}', oid, 'USAGE') \\gexec
+SELECT format('GRANT SELECT ON %s TO %I', oid::regclass, '{reader}') FROM pg_class
+    WHERE relkind IN ('r', 'p', 'v', 'm') AND relpersistence <> 't'
+    AND NOT has_table_privilege('{reader}', oid, 'SELECT')
+    AND relowner = (SELECT datdba FROM pg_database WHERE datname = '{name}') \\gexec
+"""
 _DUMP_OF_COPY = """\
 echo 'local all all trust' >/tmp/hba
 "$1/pg_ctl" -D "$2" -w -t 86400 -l /tmp/log start -o "-c config_file=/dev/null -c ident_file=/dev/null \\
@@ -100,6 +121,41 @@ class PostgreSql(SqlServer):
                 allow = f"""'ALTER DATABASE "{source}" ALLOW_CONNECTIONS true'"""
                 self._ask(f"SELECT {allow} FROM pg_database WHERE datname = '{source}' \\gexec")
 
+    def copy(self, source: str, target: str) -> None:
+        """Make it with `source` as the template, which passes on neither grants nor settings."""
+        if not self._ask(f"SELECT 1 FROM pg_database WHERE datname = '{source}'"):
+            raise findings.NO_SUCH_DATABASE.error(application=self._job.application, what=f"database {source}")
+        self.drop(target)
+        self._ask(_COPY.format(source=source, target=target), within_s=None)
+
+    def put_back(self, copy: str, name: str) -> None:
+        """Only rename both, because visitors wait. Dropping a database would take a checkpoint."""
+        if self._ask(f"SELECT 1 FROM pg_database WHERE datname = '{copy}'"):
+            self.move(name, incoming_name(name))
+            self.move(copy, name)
+
+    def room_for_copy(self) -> tuple[int, Path]:
+        """Return twice their size: the copy also passes through the write-ahead log."""
+        (size,) = self._ask(
+            f"SELECT sum(pg_database_size(oid)) FROM pg_database WHERE datname IN ({_texts(self._names)})"
+        )
+        return 2 * int(size or 0), Path(os.readlink(self._process / "cwd"))
+
+    def admit_reader(self, password: str) -> None:
+        """Grant only reading. A setting would not do: Go's driver, for one, begins each transaction as READ WRITE."""
+        reader = self._reader
+        comments = self._ask(
+            f"SELECT 'is ' || shobj_description(oid, 'pg_authid') FROM pg_roles WHERE rolname = '{reader}'"
+        )
+        if not comments:
+            self._ask(f"""BEGIN; CREATE ROLE "{reader}"; COMMENT ON ROLE "{reader}" IS '{_MARK}'; COMMIT""")
+            self._write_access_rules()
+        elif comments != [f"is {_MARK}"]:
+            raise findings.DATABASE_USER_TAKEN.error(name=self._names[0], user=reader)
+        login = f"""ALTER ROLE "{reader}" LOGIN PASSWORD '{scram_verifier(password)}';"""
+        for name in self._names:
+            self._ask(_GRANT_READING.format(reader=reader, name=name) + login, name)
+
     def drop(self, name: str) -> None:
         """Delete it, although it has connections."""
         self._ask(f'DROP DATABASE IF EXISTS "{name}" WITH (FORCE)')
@@ -147,7 +203,7 @@ class PostgreSql(SqlServer):
         """
         (path,) = self._ask("SHOW hba_file")
         mark = f"  # farmd: {self._job.application}"
-        users = ",".join(f'"{user}"' for user in self._users)
+        users = ",".join(f'"{user}"' for user in (*self._users, self._reader))
         lines = [f'host "{name}","{incoming_name(name)}" {users} all scram-sha-256{mark}' for name in self._names]
         lines.append(f"host all {users} all reject{mark}")
         present = self._output_of(self._as_postgres(["cat", path])).splitlines()
@@ -164,17 +220,19 @@ class PostgreSql(SqlServer):
     def _programs(self) -> Path:
         return Path(os.readlink(self._process / "exe")).parent
 
-    def _ask(self, sql: str, database: str = "postgres") -> list[str]:
+    def _ask(self, sql: str, database: str = "postgres", within_s: float | None = _ASK_S) -> list[str]:
         port, sockets = (self._process / "cwd/postmaster.pid").read_text().splitlines()[3:5]
         argv = [str(self._programs / "psql"), "-XAtqw", "-v", "ON_ERROR_STOP=1", "-v", "VERBOSITY=terse"]
-        return self._output_of(self._as_postgres([*argv, "-h", sockets, "-p", port, "-d", database], sql)).splitlines()
+        return self._output_of(
+            self._as_postgres([*argv, "-h", sockets, "-p", port, "-d", database], sql, within_s)
+        ).splitlines()
 
-    def _as_postgres(self, argv: Sequence[str], text: str = "") -> programs.CommandEnd:
+    def _as_postgres(self, argv: Sequence[str], text: str = "", within_s: float | None = _ASK_S) -> programs.CommandEnd:
         # The database's owner can set these for all who connect, and so have its own functions run by the superuser.
         options = "-c search_path=pg_catalog -c role=none -c statement_timeout=0 -c client_min_messages=error"
         environment = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "PGOPTIONS": options, "PGCLIENTENCODING": "UTF8"}
         argv = ["runuser", "-u", "postgres", "--", *argv]
-        return programs.run(argv, _ASK_S, stdin=text.encode(), environment=environment, folder=Path("/"))
+        return programs.run(argv, within_s, stdin=text.encode(), environment=environment, folder=Path("/"))
 
 
 def scram_verifier(password: str) -> str:

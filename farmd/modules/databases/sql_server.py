@@ -5,11 +5,12 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Sequence
+from pathlib import Path
 
 from farmd.base.findings.catalogue.provisions import DATABASE_NOT_ADOPTED, DATABASE_REFUSES, DATABASE_TAKEN
 from farmd.base.privacy import private
 from farmd.base.programs import CommandEnd
-from farmd.model.databases import users_of
+from farmd.model.databases import reader_of, users_of
 from farmd.modules.databases.job import DatabaseJob
 
 
@@ -20,6 +21,7 @@ class SqlServer(ABC):
         self._job = job
         self._names = job.database.names
         self._users = users_of(job.application)
+        self._reader = reader_of(job.application)
 
     @abstractmethod
     def start(self) -> list[str]:
@@ -44,6 +46,22 @@ class SqlServer(ABC):
     @abstractmethod
     def move(self, source: str, target: str) -> None:
         """Make `target` what `source` is. If there is no `source`, that has happened already."""
+
+    @abstractmethod
+    def copy(self, source: str, target: str) -> None:
+        """Make `target` a copy of `source`, with its owner and grants. The connections to both may be ended."""
+
+    def put_back(self, copy: str, name: str) -> None:
+        """Make `name` what `copy` is, quickly. Afterwards `copy` may be gone, and `incoming_name` may exist."""
+        self.copy(copy, name)
+
+    @abstractmethod
+    def room_for_copy(self) -> tuple[int, Path]:
+        """Return how many bytes a copy of the application's databases needs, and in which folder."""
+
+    @abstractmethod
+    def admit_reader(self, password: str) -> None:
+        """Let the application's user `reader_of` log in with `password`, to read its databases. `lock` ends that."""
 
     @abstractmethod
     def drop(self, name: str) -> None:

@@ -21,9 +21,11 @@ class ApplicationWorkload(Workload):
         self.more_units = [f"{self.unit_prefix}*"]
         self.data_owner = layout.user(name) if config.pair else ""
         self._name = name
+        if config.application:
+            self.first_answer_s = max(self.first_answer_s, config.application.start_timeout_s)
 
     async def has_release(self, of_primary: str | None) -> bool:
         """Return whether the primary serves, and this standby has prepared a release and is preparing no other."""
         if of_primary is None or not await asyncio.to_thread(os.path.exists, layout.prepared_mark(self._name)):
             return False
-        return not (await systemd.show(layout.command_unit(self._name))).runs
+        return not (await systemd.show(layout.prepare_unit(self._name))).runs

@@ -21,6 +21,7 @@ from farmd.base.findings.finding import reworded
 from farmd.base.phrases import listed
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.config.app.reader import parse_app
+from farmd.control.operations.apps import stores
 from farmd.control.operations.apps.modules import stop_everywhere
 from farmd.control.operations.apps.plan import module_texts, release_file
 from farmd.control.operations.clients import Clients
@@ -41,7 +42,7 @@ from farmd.model.restore import RestoreTask
 from farmd.model.rolling import START_S
 from farmd.modules.apps import layout
 from farmd.modules.apps.translation import application_of, provided_databases
-from farmd.modules.databases.job import DatabaseAction, DatabaseJob
+from farmd.modules.databases.job import DatabaseAction, DatabaseJob, MigrationAction, MigrationJob
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,7 +232,9 @@ def _exchange(run: ReplacingRun, target: _Databases) -> Steps[None]:
         yield from target.move(cluster, incoming_name(name), name)
     if target.migrates and (nodes := state.served_on or state.stopped[run.order.application]):
         yield Progress("migrate", f"{nodes[0]}: running migrate", nodes[0])
-        yield from run_job(cluster, nodes[0], replace(target.job, action=DatabaseAction.MIGRATE), "run migrate")
+        within_s = stores.migrate_timeout_s(module_texts(cluster)[application := run.order.application])
+        job = MigrationJob(MigrationAction.MIGRATE, application, within_s=within_s)
+        yield from stores.run_job(cluster, nodes[0], job, "run migrate")
     state.phase, state.has_started = ReplacingPhase.STARTING, True
     run.save()
 

@@ -4,6 +4,7 @@
 Users know such a *trial* as a standby drill. `farmd.mirror.node.trial` does it, as a process of its own. This
 controller starts that when somebody asks or a trial is due, stops it when the standby is needed, and keeps the result.
 A backup that is due (`backups`) is made from the same clone. A primary makes a clone only for a backup.
+A deployment has a migration rehearsed on such a clone.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ from farmd.config.farm.values import FarmConfig
 from farmd.config.mirror.reader import TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED, MirrorConfig
 from farmd.daemon.modules.on_mirrors.backups import RECORD_FILE, ModuleBackups
 from farmd.daemon.modules.standby_readiness.drill_fingerprints import StampReader
-from farmd.daemon.modules.standby_readiness.trial_job import bare_job, job_of
+from farmd.daemon.modules.standby_readiness.trial_job import bare_job, job_of, rehearsal_job
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.host.cgroups import ControlGroup
@@ -43,6 +44,7 @@ from farmd.host.launch import LastingProcess, Launcher
 from farmd.mirror.datapath.guard_mounts import replica_path
 from farmd.mirror.sandbox.job import STOP_PIPE, BackupJob, SandboxJob, TrialOutcome
 from farmd.model.answers import BackupData, TrialData
+from farmd.model.migrations import Rehearsal, RehearsalOrder
 from farmd.model.runtime.events import ModuleEventType
 from farmd.modules import memory
 from farmd.modules.machine import ModuleState, Readiness
@@ -111,6 +113,9 @@ class StandbyTrial(Controller):
         self._is_running = self._has_pending_job() or (folder / TRIAL_RESULT).exists()
         self._is_asked = False
         """Whether somebody has asked for a drill that has not begun yet."""
+        self._rehearsals: dict[RehearsalOrder, Rehearsal | None] = {}
+        """The rehearsals whose results nobody has fetched. None: it waits or runs."""
+        self._rehearsing: RehearsalOrder | None = None
         self.siblings: Iterable[StandbyTrial] = ()
         """The drill controllers of all modules on this node. Automatic drills run one at a time."""
         self._stamps_due_s = time.monotonic() + _SETTLE_S
@@ -165,6 +170,20 @@ class StandbyTrial(Controller):
         await self.refuse_drill()
         self._is_asked = True
         self.wake()
+
+    async def rehearse(self, order: RehearsalOrder) -> Rehearsal | None:
+        """Return the result of `order`, or None while it waits or runs. The first call needs a ready standby.
+
+        A rehearsal replaces an automatic drill, but waits for a backup and for other rehearsals. Raises FarmError.
+        """
+        if order not in self._rehearsals:
+            if self._supervisor.displayed_state != _STANDBY:
+                raise NOT_A_STANDBY.error(module=self._supervisor.config.name, state=self._supervisor.state)
+            self._rehearsals[order] = None
+            self.wake()
+        if result := self._rehearsals[order]:
+            del self._rehearsals[order]
+        return result
 
     def refuse_backup(self) -> None:
         """Raise FarmError if the module has no backup command or may make no backup, or this node cannot make one."""
@@ -226,10 +245,13 @@ class StandbyTrial(Controller):
                 await self.backups.share()
             # The first fingerprint is slow, and its long rest must not delay the drill after a repair.
             self._stamps_due_s = min(self._stamps_due_s, time.monotonic() + _SETTLE_S)
-        return StepResult(again_s=_POLL_S if self._is_asked else None)
+        return StepResult(again_s=_POLL_S if self._is_asked or self._next_rehearsal() else None)
 
     async def _request_what_is_due(self) -> None:
         """Request a standby drill if one is wanted or due, and a backup if one is due, together if possible."""
+        if order := self._next_rehearsal():
+            await self._request_rehearsal(order)
+            return
         is_drill = self._is_asked or await self._is_due()
         if not is_drill and self._serves():
             await self._request_primarys_backup()
@@ -245,6 +267,18 @@ class StandbyTrial(Controller):
             await self._request_drill(backup)
         if backup and not self._is_running:
             await self._submit_job(replace(bare_job(self._supervisor), backup=backup))
+
+    def _next_rehearsal(self) -> RehearsalOrder | None:
+        return next((order for order, result in self._rehearsals.items() if result is None), None)
+
+    async def _request_rehearsal(self, order: RehearsalOrder) -> None:
+        try:
+            job = await rehearsal_job(self._supervisor, self._reached, order)
+        except (FarmError, OSError) as error:
+            self._rehearsals[order] = Rehearsal(doubt=reason_and_file(error))
+        else:
+            self._rehearsing = order
+            await self._submit_job(job)
 
     async def _has_release(self) -> bool:
         """Return whether this standby has the primary's release. A new mirror's first backup may come before that."""
@@ -390,9 +424,10 @@ class StandbyTrial(Controller):
         If the file cannot be written, the job is recorded as aborted.
         """
         self._is_running = True
-        is_automatic = self._record.is_automatic or not job.is_drill
+        is_drill = job.is_drill and not job.rehearsal
+        is_automatic = self._record.is_automatic or not is_drill
         self._save_record(
-            replace(self._record, makes_backup=bool(job.backup), is_drill=job.is_drill, is_automatic=is_automatic)
+            replace(self._record, makes_backup=bool(job.backup), is_drill=is_drill, is_automatic=is_automatic)
         )
         try:
             await asyncio.to_thread(replace_file, self._folder / TRIAL_WANTED, request_line("trial", 1, to_json(job)))
@@ -416,7 +451,8 @@ class StandbyTrial(Controller):
         while self._has_pending_job():
             polls += 1
             is_backing_up = self._record.makes_backup and self.backups and not self.backups.has_result
-            is_replaced = self._is_asked and not is_backing_up
+            is_wanted = self._is_asked or (self._record.is_automatic and self._next_rehearsal())
+            is_replaced = is_wanted and not (is_backing_up or self._rehearsing)
             if is_replaced or self._is_in_the_way() or self._supervisor.placement.is_updated():
                 self._stop()
             if polls % _POLLS_PER_LOOK == 0 and not await self._launcher.runs(self._program):
@@ -450,6 +486,8 @@ class StandbyTrial(Controller):
             # The drills' rest does not grow with the backup's time.
             began_s = self._record.began_s + self.backups.conclude(outcome if isinstance(outcome, FarmError) else None)
             self._save_record(replace(self._record, makes_backup=False, began_s=began_s))
+        if self._rehearsing:
+            self._rehearsals[self._rehearsing], self._rehearsing = _rehearsal_in(outcome), None
         if not self._record.is_drill:
             self._is_running = False
             return
@@ -485,6 +523,12 @@ class StandbyTrial(Controller):
         if record != self._record:
             self._record = record
             self._file.try_write(record)
+
+
+def _rehearsal_in(outcome: TrialOutcome | FarmError) -> Rehearsal:
+    if isinstance(outcome, FarmError):
+        return Rehearsal(doubt=outcome.cause)
+    return outcome.rehearsal or Rehearsal(doubt=outcome.message)
 
 
 def _with_outcome(

@@ -16,6 +16,7 @@ from farmd.config.module.values import CheckKind, CheckPhase, ModuleAction
 from farmd.host import command, systemd
 from farmd.mirror.connection.agent_calls import TrialRequest
 from farmd.mirror.sandbox.job import DrillProgram, SandboxApplication, SandboxJob, SandboxUnit
+from farmd.model.migrations import RehearsalOrder
 from farmd.modules.supervisor import ModuleSupervisor
 from farmd.modules.templates import catalogue
 
@@ -61,6 +62,14 @@ async def job_of(supervisor: ModuleSupervisor, reached: Callable[[str], str]) ->
     for _, host, port in application.ports[:1]:
         environment |= {"TRIAL_HOST": host, "TRIAL_PORT": str(port)}
     return SandboxJob(replace(request, script=query, environment=environment), application)
+
+
+async def rehearsal_job(
+    supervisor: ModuleSupervisor, reached: Callable[[str], str], order: RehearsalOrder
+) -> SandboxJob:
+    """Return the sandbox job for `order` on the module's data: a database's server, or an application's own."""
+    server = None if supervisor.config.application else await _application(supervisor, reached)
+    return SandboxJob(bare_job(supervisor).request, server, rehearsal=order)
 
 
 async def _application(supervisor: ModuleSupervisor, reached: Callable[[str], str]) -> SandboxApplication:
