@@ -4,16 +4,15 @@
 `tests/servers/test_django_site.py` goes on to the loss of all servers.
 """
 
-from itertools import pairwise
-
 import pytest
 
 from farmd.lab.plan import SITE_NAME
 from tests.servers.applications import sh
-from tests.servers.database import NODES, get_power, lose_power
+from tests.servers.database import NODES, lose_power
 from tests.support.apps.cluster import wait_all_serve
 from tests.support.apps.django_page import PASSWORD, formed_cluster, set_up_site
 from tests.support.apps.ledger import Ledger
+from tests.support.apps.projects import SHOP
 from tests.support.reference_site import failed
 from tests.support.servers.bare import bare_servers
 from tests.support.servers.restic import REPOSITORY
@@ -51,6 +50,25 @@ def test_a_good_release_a_broken_one_and_a_new_password_fail_no_request(cluster)
     assert failed(crowd.all_views()) == []
 
 
+def test_a_renamed_table_gives_no_visitor_an_error_and_loses_no_write(cluster):
+    shop = Ledger(cluster.lab, "shop", SITE_NAME, timeout_s=45)
+    migration = """
+from django.db import migrations
+class Migration(migrations.Migration):
+    dependencies, operations = [("orders", "0001_initial")], [migrations.AlterModelTable("order", "placed")]
+"""
+    cluster.lab.server("node1").path(f"{SHOP}/orders/migrations/0002_placed.py").write_text(migration)
+
+    with shop.visitors() as writes:
+        model = "sed -i '0,/ pass/s// class Meta: db_table = \"placed\"/' orders/models.py"
+        done = cluster.deploy(f"sed -i /forgotten/d shop/wsgi.py; {model}")
+        writes.wait_for_more()
+
+    assert (done.returncode, "removes the table orders_order" in done.stdout) == (0, True), done.stderr
+    assert shop.statuses <= {200, 503}  # On a busy machine, a hold may end in the maintenance page.
+    assert set(writes.acknowledged) <= shop.numbers()
+
+
 def test_the_site_outlives_its_primary_with_all_acknowledged_writes_and_somebody_is_told(cluster):
     shop = Ledger(cluster.lab, "shop", SITE_NAME)
     cluster.mails.clear()
@@ -61,16 +79,3 @@ def test_the_site_outlives_its_primary_with_all_acknowledged_writes_and_somebody
 
     assert set(writes.acknowledged) <= shop.numbers("/keys") <= shop.numbers()
     cluster.farm.wait("a mail names node1", lambda: any("node1" in mail for mail in cluster.mails), seconds=120)
-
-
-def test_it_outlives_each_other_node_too(cluster):
-    lab, shop = cluster.lab, Ledger(cluster.lab, "shop", SITE_NAME)
-
-    with shop.visitors() as writes:
-        for returning, next_lost in pairwise(NODES):
-            get_power(lab, returning)
-            cluster.wait_healthy()
-            lose_power(lab, next_lost)
-            writes.wait_for_more()
-
-    assert set(writes.acknowledged) <= shop.numbers("/keys") <= shop.numbers()

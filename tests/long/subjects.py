@@ -38,7 +38,7 @@ _DATABASES = (
 )
 _SHARED_PATHS = (
     "lab/deploy lab/sync servers/application* servers/caddy servers/deployments servers/sync servers/wordpress "
-    "servers/compose* servers/upload*"
+    "servers/compose* servers/upload* servers/migrations"
 )
 _CHANGES = "lab/apply lab/reload lab/rules lab/timing lab/undo lab/upgrade"
 _JOINING = "lab/nodes lab/numbers servers/cluster servers/joining servers/pair"
@@ -80,7 +80,7 @@ SUBJECTS = {
     "farmd/host": f"{_NETWORK} {_MODULES} lab/balancing servers/transient_units servers/updates",
     # Applications and their data.
     "farmd/modules": f"{_MODULES} {_DATABASES} servers/application_jobs",
-    "farmd/modules/databases": "servers/application_databases",
+    "farmd/modules/databases": "servers/application_databases servers/migrations",
     "farmd/modules/apps": "servers/application* servers/upload_application servers/leaving servers/removals",
     "farmd/modules/compose": "servers/compose* servers/upload_stack",
     "farmd/modules/libvirt": "servers/libvirt*",

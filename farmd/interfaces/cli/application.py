@@ -22,12 +22,15 @@ from farmd.config.app.values import APP_FILE
 from farmd.config.upload_folders import application_uploads
 from farmd.control.operations import follower
 from farmd.control.operations.apps.data import data_left_out_text
-from farmd.control.operations.apps.deploy import AppOrder
+from farmd.control.operations.apps.deploy import AppOrder, for_application
 from farmd.control.operations.apps.plan import plan_release, show_plan
 from farmd.control.operations.apps.provisions import AppNeeds, plan_provisions
+from farmd.control.operations.apps.rehearsal import examine, runs_data_of
 from farmd.control.operations.apps.working_copy import copy_release
+from farmd.control.operations.clients import Clients
 from farmd.control.operations.deploying import archive
 from farmd.control.operations.deploying.sync import left_out_text
+from farmd.control.operations.planning import is_busy, member_status
 from farmd.control.operations.progress import Steps
 from farmd.interfaces.cli.cluster.firewall import offer_for_mirror, offer_for_module
 from farmd.interfaces.cli.output import print_note
@@ -107,6 +110,11 @@ def _review(session: Session, order: AppOrder, text: str, path: Path) -> Steps[l
     provisions = plan_provisions(session, order.name, order.needs)
     plan = plan_release(session, text, path, order.vip, provisions.databases, provisions.pair)
     yield from show_plan(session, plan, order.release.source, lacks_packages=any(provisions.lacking.values()))
+    if plan.has_release and plan.app.migrate and runs_data_of(plan.app):
+        if provisions.addition or is_busy(member_status(session)):
+            print_note("the migration is not rehearsed now: the release needs more than the cluster has, or it is busy")
+        else:
+            yield from examine(Clients(session.socket), plan.app, for_application(order, plan.app), plan.modules)
     return [follower.plan(session, _KIND, order)]
 
 

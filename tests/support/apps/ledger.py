@@ -68,6 +68,8 @@ class Ledger:
         """With a `host`, it is another project with the same pages, in HTTPS."""
         self.lab, self.name, self.folder, self.host = lab, name, f"/opt/{name}", host or f"{name}.example"
         self._timeout_s = timeout_s
+        self.statuses = set()
+        """Those of its answers. 0 stands for none."""
         self._connect = (
             partial(http.client.HTTPSConnection, context=tls.unchecked()) if host else http.client.HTTPConnection
         )
@@ -111,8 +113,10 @@ command = "gunicorn --threads 4 --bind 0.0.0.0:$PORT 'django.core.wsgi:get_wsgi_
             try:
                 connection.request("GET", path, headers={"Host": self.host})
                 answer = connection.getresponse()
+                self.statuses.add(answer.status)
                 return answer.read().decode() if answer.status == 200 else None
             except (OSError, http.client.HTTPException):
+                self.statuses.add(0)
                 return None
 
     def numbers(self, page="/rows"):

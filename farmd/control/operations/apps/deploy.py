@@ -1,13 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
 """The operation that deploys or rolls back an application.
 
-1. The cluster provides packages and databases. 2. The modules get what the new release needs. 3. The files go from node
-to node, as in any deployment. 4. The modules lose what only the old release needed. After a failure in 2 or 3 the
-modules get their former texts, so a first deployment leaves only what was provided.
+1. The cluster provides packages and databases. 2. The nodes build the release, and its migration is rehearsed. 3. The
+modules get what it needs. 4. The files go from node to node as in any deployment, or in maintenance to all at once,
+with the data. 5. The modules lose what only the old release needed. After a failure in 3 or 4 the modules get their
+former texts, so a first deployment leaves only what was provided.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -16,14 +18,17 @@ from pathlib import Path
 
 from farmd.base.errors import FarmError, reason
 from farmd.base.findings.catalogue import applications as findings
+from farmd.base.findings.catalogue.migrations import CANARY_IN_MAINTENANCE
 from farmd.base.findings.catalogue.releases import ARCHIVE_NOT_UNPACKED
 from farmd.base.findings.consent import require_consent
-from farmd.base.phrases import listed
+from farmd.base.net.codec import from_json
+from farmd.base.phrases import listed, paragraph
 from farmd.config.app.reader import parse_app, read_app_text
-from farmd.config.app.values import APP_FILE, Instances
+from farmd.config.app.values import APP_FILE, AppConfig, Instances
 from farmd.config.module.proxy_text import PROXY_MODULE
 from farmd.control.operations import clock
-from farmd.control.operations.apps import data
+from farmd.control.operations.apps import data, maintenance
+from farmd.control.operations.apps.migration import Migrating, dropped_writes, settle, switch_in_maintenance
 from farmd.control.operations.apps.modules import await_removal, change_modules, living_nodes
 from farmd.control.operations.apps.plan import AppPlan, check_on_nodes, module_texts, plan_release, release_file
 from farmd.control.operations.apps.provisions import (
@@ -34,6 +39,7 @@ from farmd.control.operations.apps.provisions import (
     provide,
     warn_of_hidden_variables,
 )
+from farmd.control.operations.apps.rehearsal import Outlook, build_release, examine
 from farmd.control.operations.clients import Clients
 from farmd.control.operations.deploying.archive import remove_unpacked, unpack
 from farmd.control.operations.deploying.deploy import KIND as RELEASE_KIND
@@ -42,8 +48,9 @@ from farmd.control.operations.deploying.sync import sync
 from farmd.control.operations.planning import is_busy, member_status, serving_nodes
 from farmd.control.operations.progress import Progress, Steps, run, uninterrupted, wait
 from farmd.control.operations.runner import OperationKind, Run
+from farmd.model.migrations import MigrationWay
 from farmd.model.plans import ChangePlan, Consent, Needs, PlanStep, Risk
-from farmd.model.rolling import START_S, ReleaseOrder
+from farmd.model.rolling import APP_CHECK_S, START_S, ReleaseOrder
 from farmd.modules.apps import layout
 from farmd.modules.apps.review import brought_data, review_release
 from farmd.modules.apps.translation import module_changes, module_values
@@ -72,12 +79,14 @@ class AppOrder:
 
 @dataclass(slots=True)
 class AppState:
-    """How far the deployment has changed the modules."""
+    """How far the deployment has changed the modules and the data."""
 
     former: dict[str, str] = field(default_factory=dict)
     """The module.toml that each changed module had before; "" if it did not exist."""
     new_modules: list[str] = field(default_factory=list)
     """The verdict leaves these out while the deployment runs."""
+    maintenance: Migrating | None = None
+    """While it is set, another node takes over from a leader that is lost."""
 
 
 AppRun = Run[AppOrder, AppState]
@@ -89,6 +98,7 @@ def _deploy(deployment: AppRun) -> Steps[None]:
     if order.archive:
         order = _with_unpacked_archive(order)
     try:
+        yield from _inherit_maintenance(deployment)
         text = _read_release(cluster, order)
         provisions = plan_provisions(cluster, order.name, AppNeeds.of(parse_app(text), order.release.source))
         plan = plan_release(cluster, text, vip=order.vip, databases=provisions.databases, pair=provisions.pair)
@@ -98,19 +108,26 @@ def _deploy(deployment: AppRun) -> Steps[None]:
             yield from provide(cluster, provisions, order.vip, consent)
             plan = plan_release(cluster, text, vip=order.vip, databases=provisions.databases, pair=provisions.pair)
         yield from warn_of_hidden_variables(cluster, plan.app)
+        order, outlook = replace(order, release=for_application(order, plan.app)), Outlook()
+        if plan.has_release:
+            outlook = yield from _look_ahead(deployment, order, plan)
+            if outlook.builds:  # Other changes may have come in between.
+                plan = plan_release(cluster, text, vip=order.vip, databases=provisions.databases, pair=provisions.pair)
         check_on_nodes(cluster, plan)
         changed = {**plan.before_files, **plan.after_files}
         deployment.state.former = {module: plan.modules.get(module, "") for module in changed}
         deployment.state.new_modules = [module for module in changed if module not in plan.modules]
         deployment.save()
         try:
-            last = yield from _release(cluster, order, plan)
+            last = yield from _release(deployment, order, plan, outlook)
         except (FarmError, KeyboardInterrupt):
             try:
                 with uninterrupted():
                     yield from _undo(deployment)
             except FarmError as error:  # The first error is the one to mend.
                 text = f"the modules are not restored: {error.cause}. Run `farmctl deploy --abort` later"
+                if deployment.state.maintenance:
+                    text = paragraph(error.subject, error.cause, error.next_step)
                 yield Progress("back", text, kind="warning")
             raise
         with uninterrupted():
@@ -122,6 +139,63 @@ def _deploy(deployment: AppRun) -> Steps[None]:
     finally:
         if order.release.is_unpacked:
             remove_unpacked(order.release.source)
+
+
+def for_application(order: AppOrder, app: AppConfig) -> ReleaseOrder:
+    """Return the release of `order` with the folder, the owner and the time for a start that `app` has."""
+    release = order.release
+    owner = "" if release.action == "rollback" else layout.user(app.name)
+    is_chosen = release.check_timeout_seconds != APP_CHECK_S
+    start_s = release.check_timeout_seconds if is_chosen else math.ceil(app.start_timeout_s)
+    return replace(release, paths=[str(layout.folder(app.name))], owner=owner, check_timeout_seconds=start_s)
+
+
+def _look_ahead(deployment: AppRun, order: AppOrder, plan: AppPlan) -> Steps[Outlook]:
+    """Build and examine the release of `order` while other operations go on. The history lists a failure."""
+    cluster, release = deployment.cluster, order.release
+    is_suspended = maintenance.is_suspended(cluster, order.name)
+    if release.action == "rollback":
+        risk = dropped_writes(cluster, order.name, release.version)
+        require_consent(
+            ChangePlan(deployment.record.what, (), (risk,) if risk else ()), replace(deployment.record.consent, plan="")
+        )
+        if not (risk or is_suspended):
+            return Outlook()
+        return Outlook((yield from deployment.aside(build_release(cluster, release))), needs_maintenance=True)
+    try:
+        outlook = yield from deployment.aside(examine(cluster, plan.app, release, plan.modules))
+    except FarmError as error:
+        with suppress(FarmError):
+            failure = f"{error.subject}: {error.cause}"
+            run(sync(cluster, "restate", release.paths or (), note=release.note, failure=failure))
+        raise
+    if outlook.needs_maintenance and release.canary_percent:
+        raise CANARY_IN_MAINTENANCE.error(application=order.name)
+    if is_suspended:
+        return replace(
+            outlook, builds=outlook.builds or (yield from build_release(cluster, release)), needs_maintenance=True
+        )
+    return outlook
+
+
+def _inherit_maintenance(deployment: AppRun) -> Steps[None]:
+    """Take over the maintenance that a stopped deployment has left, and end it if its data can go back."""
+    deployment.state.maintenance = from_json(AppState, deployment.record.inherited).maintenance
+    if deployment.state.maintenance and deployment.state.maintenance.copy:
+        yield from _settle(deployment)
+
+
+def _settle(deployment: AppRun) -> Steps[None]:
+    if state := deployment.state.maintenance:
+        save, is_ordered = partial(_save_maintenance, deployment), deployment.record.request == "abort"
+        yield from settle(deployment.cluster, deployment.order.name, state, save, is_ordered=is_ordered)
+
+
+def _save_maintenance(deployment: AppRun, state: Migrating | None) -> None:
+    if state and (inherited := deployment.state.maintenance) and inherited.stamp != state.stamp:
+        state.may_differ |= inherited.may_differ
+    deployment.state.maintenance = state
+    deployment.save()
 
 
 def _with_unpacked_archive(order: AppOrder) -> AppOrder:
@@ -146,12 +220,36 @@ def _plan(cluster: Clients, order: AppOrder) -> ChangePlan:
         check_provisions(cluster, provisions)
     plan = release_plan(status, order.release, order.name, serving_nodes(status))
     review = PlanStep("review", f"Check {APP_FILE}, and give the modules of {order.name} what the release needs")
-    risks = [*provisions.plan.risks, *plan.risks]
-    if needs.data and not provisions.data_mirror:
+    steps, risks = [*_migration_steps(order), *plan.steps], [*provisions.plan.risks, *plan.risks]
+    if order.release.action == "rollback" and (risk := dropped_writes(cluster, order.name, order.release.version)):
+        what = "The proxies hold the requests. All nodes stop, get the release and its data, and start"
+        steps, risks = [PlanStep("maintenance", what)], [*provisions.plan.risks, risk]
+    elif needs.data and not provisions.data_mirror:
         risks.append(
             Risk("interrupted", f"{order.name} runs on one node, so it is down while it restarts", Needs.NOTHING)
         )
-    return ChangePlan(plan.what, (review, *provisions.plan.steps, *plan.steps), tuple(risks))
+    return ChangePlan(plan.what, (review, *provisions.plan.steps, *steps), tuple(risks))
+
+
+def _migration_steps(order: AppOrder) -> list[PlanStep]:
+    """Return what the plan says of the migration of a new release."""
+    needs = order.needs
+    if not needs.migration:
+        return []
+    if needs.data or any(database.names for database in needs.databases):
+        rehearse = "If the release has a migration, that is rehearsed on a clone of the data"
+        ways = {
+            MigrationWay.AUTO: "Unless it only adds, all nodes switch at once, in maintenance and with a copy of them",
+            MigrationWay.ROLLING: "The old release serves beside it",
+            MigrationWay.MAINTENANCE: "All nodes then switch at once, in maintenance and with a copy of them",
+        }
+        return [PlanStep("rehearse", f"{rehearse}. {ways[needs.migration]}")]
+    text = "farmd does not run its database, so it can neither rehearse nor undo the migration"
+    if needs.migration is MigrationWay.MAINTENANCE:
+        return [PlanStep("maintenance", f"All nodes switch at once, in maintenance: {text}")]
+    return [
+        PlanStep("migrate", f'The old release serves beside the new schema, unless migration = "maintenance": {text}')
+    ]
 
 
 def _consent_to(provisions: Provisions, order: AppOrder, given: Consent) -> Consent:
@@ -192,9 +290,9 @@ def _read_release(cluster: Clients, order: AppOrder) -> str:
     return text
 
 
-def _release(cluster: Clients, order: AppOrder, plan: AppPlan) -> Steps[Progress]:
+def _release(deployment: AppRun, order: AppOrder, plan: AppPlan, outlook: Outlook) -> Steps[Progress]:
     """Add to the modules what `plan` needs, and take all nodes to the release. Return the last step, unyielded."""
-    app, first_data = plan.app, {}
+    cluster, app, first_data = deployment.cluster, plan.app, {}
     if app.data and plan.is_new:
         yield from data.make_first_data(app, Path(order.release.source))
         first_data = {"data_of": app.name, "data_on": cluster.client().modules().node}
@@ -205,11 +303,13 @@ def _release(cluster: Clients, order: AppOrder, plan: AppPlan) -> Steps[Progress
         path = str(layout.folder(order.name))
         yield Progress("folder", f"making the user {layout.user(order.name)} and {path} on all nodes")
         yield from clear_folder(cluster, order.name, path)
-    paths, owner = [str(layout.folder(order.name))], layout.user(order.name)
-    is_rollback = order.release.action == "rollback"
-    release = replace(order.release, paths=paths, owner="" if is_rollback else owner)
+    if outlook.needs_maintenance:
+        save = partial(_save_maintenance, deployment)
+        return (yield from without_last(switch_in_maintenance(cluster, app, order.release, outlook, save)))
     primary = (yield from data.await_primary(cluster, app.name)) if app.data else ""
-    last = yield from without_last(run_release_order(cluster, release, primary=primary))
+    last = yield from without_last(
+        run_release_order(cluster, order.release, primary=primary, is_migration_empty=outlook.is_migration_empty)
+    )
     if plan.is_new and app.data:
         yield from data.await_standby(cluster, app.name)
     elif plan.is_new and any(worker.instances is Instances.ONE for worker in plan.app.workers):
@@ -285,11 +385,12 @@ def _await_workers(cluster: Clients, name: str) -> Steps[None]:
 
 
 def _undo(deployment: AppRun) -> Steps[None]:
-    """Make the modules fit the release that is published after a failure, and remove a new application.
+    """Make data and modules fit the release that is published after a failure, and remove a new application.
 
     If that fails, too, the state stays, so `farmctl deploy --abort` can try again.
     """
     cluster, order, former = deployment.cluster, deployment.order, dict(deployment.state.former)
+    yield from _settle(deployment)
     if former.get(PROXY_MODULE) == "" and _has_other_site(cluster, order.name):
         del former[PROXY_MODULE]  # This deployment has added it, and a site that came later needs it.
     if former.get(order.name) == "":

@@ -8,9 +8,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from ipaddress import ip_address
 from pathlib import Path
+from typing import Any
 
 from farmd.base.errors import ConfigError
 from farmd.base.findings.catalogue import applications as findings
+from farmd.base.net.codec import from_json
 from farmd.base.phrases import listed
 from farmd.config.app.reader import parse_app
 from farmd.config.app.values import APP_FILE, WEB, AppConfig
@@ -23,6 +25,7 @@ from farmd.control.operations.clients import Clients
 from farmd.control.operations.deploying.sync import sync
 from farmd.control.operations.progress import Progress, Steps, run
 from farmd.model.databases import Database
+from farmd.model.migrations import DataLineage
 from farmd.modules.apps import layout
 from farmd.modules.apps.account import is_user_taken, listening_ports
 from farmd.modules.apps.jobs import schedule_errors
@@ -99,8 +102,19 @@ def module_texts(cluster: Clients) -> dict[str, str]:
 
 def release_file(cluster: Clients, name: str, version: int = 0) -> str:
     """Return the `farm-app.toml` of the application `name` in `version`, or its current one; "" if that has none."""
-    steps = run(sync(cluster, "describe", [str(layout.folder(name))], version=version))
-    return str(steps[-1]["values"]["text"])
+    return str(_described(cluster, name, version=version)["text"])
+
+
+def data_lineage(cluster: Clients, name: str, version: int = 0, *, asks_all: bool = False) -> DataLineage:
+    """Return which data `version` of the application `name` needs, or its current one.
+
+    With `asks_all`, it raises Refused if any node knows of a newer version than this node has.
+    """
+    return from_json(DataLineage, _described(cluster, name, version=version, scan=asks_all)["data"])
+
+
+def _described(cluster: Clients, name: str, **wanted: Any) -> dict[str, Any]:
+    return run(sync(cluster, "describe", [str(layout.folder(name))], **wanted))[-1]["values"]
 
 
 def show_plan(cluster: Clients, plan: AppPlan, source: str, *, lacks_packages: bool) -> Steps[None]:

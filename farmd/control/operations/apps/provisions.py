@@ -27,6 +27,7 @@ from farmd.control.operations.planning import member_status
 from farmd.control.operations.progress import Progress, Steps, run
 from farmd.model.cluster.nodes import SILENT, Role
 from farmd.model.databases import Database, Product
+from farmd.model.migrations import MigrationWay
 from farmd.model.plans import ChangePlan, Consent, PlanStep, Risk
 from farmd.modules.apps.account import listening_ports
 from farmd.modules.apps.database_variables import variable_names
@@ -47,13 +48,23 @@ class AppNeeds:
     data: str = ""
     first_data: tuple[str, ...] = ()
     """The names in the release that have files for the mirror of `data`."""
+    migration: MigrationWay | None = None
+    """None unless it is a new release with `migrate`."""
 
     @classmethod
     def of(cls, app: AppConfig, source: str = "") -> AppNeeds:
         """Return the needs of `app`, whose release is in the folder `source`, if it is a new one."""
         own = tuple(own_packages(app.static, app.uploads, app.databases))
         first_data = tuple(brought_data(app, Path(source))) if source else ()
-        return cls(app.packages, own, app.databases, app.random_secrets, app.data, first_data)
+        return cls(
+            app.packages,
+            own,
+            app.databases,
+            app.random_secrets,
+            app.data,
+            first_data,
+            app.migration if source and app.migrate else None,
+        )
 
 
 @dataclass(frozen=True, slots=True)

@@ -154,18 +154,25 @@ KIND = OperationKind(
 
 
 def run_release_order(
-    cluster: Clients, order: ReleaseOrder, *, is_first: bool = False, is_exact: bool = False, primary: str = ""
+    cluster: Clients,
+    order: ReleaseOrder,
+    *,
+    is_first: bool = False,
+    is_exact: bool = False,
+    primary: str = "",
+    is_migration_empty: bool = False,
 ) -> Steps[None]:
     """Deploy, publish or roll back shared paths node by node, as `order` says. A failure undoes it on all nodes.
 
     If the release `is_first`, nothing can run without it, so the way back waits for no check. If it `is_exact`, or
     is unpacked, what belongs to no release is left out already. An application that runs only on its `primary`
-    switches there first.
+    switches there first. If `is_migration_empty`, the history does not mark that.
     """
     pace = RollPace(order.check_timeout_seconds, order.within_seconds, order.force)
     noun = _NOUNS[order.action]
     wanted = {name: getattr(order, name) for name in ("source", "owner", "version", "note", "accept")}
     wanted["is_exact"] = is_exact or order.is_unpacked
+    wanted |= {"is_migration_empty": True} if is_migration_empty else {}
     rollout = None
     try:
         # The release ends first, so a node that could not go back in its turn does so before it gets clients.
@@ -354,6 +361,8 @@ class _Rollout:
             except FarmError as error:
                 yield Progress("back", f"on the way back, {error.subject}: {error.cause}", node, kind="warning")
         yield Progress("undone", f"nothing is published: the {self._roll.what} is undone", kind="remark")
+        if self._release.has_migrated:
+            yield Progress("migrated", "what its migration has changed in the data stays", kind="warning")
 
     def _revert(self, node: str) -> Steps[bool]:
         """Give `node` its old files again, and return False if the node is gone.

@@ -26,6 +26,7 @@ class StagedRelease:
         """Prepare a sync job that begins on entering the block. The arguments are those of `Client.begin_sync`."""
         self._cluster = cluster
         self._begin = partial(FollowedJob, cluster, action, paths, **wanted)
+        self._may_migrate = not wanted.get("is_migration_empty")
         self._is_new = action != "rollback"
         """The history lists a new release that fails. A rollback that fails is still to be done."""
         self.paths: list[str] = []
@@ -52,6 +53,12 @@ class StagedRelease:
                 cause = f"{error.subject}: {error.cause}" if isinstance(error, FarmError) else "it was cancelled"
                 self._send("abort", cause=cause if self._is_new else "")
                 run(self._job.follow())
+
+    @property
+    def has_migrated(self) -> bool:
+        """Whether a node has begun a migration that may have changed something."""
+        commands = (step["values"]["key"] for step in self._job.steps if step["step"] == "command")
+        return self._may_migrate and any(key in ("migrate", "migrate_command") for key in commands)
 
     def prepare(self) -> Steps[bool]:
         """Wait until all nodes have staged and validated the release. Return False if it changes nothing.

@@ -81,7 +81,8 @@ def rollback(
 
     Later changes of the same shared path, module or farm.toml are undone with it. It shows all that, and asks. A script
     needs --yes. A release goes back node by node, with checks; an application's takes its farm-app.toml along.
-    Migrations, keys, nodes and their addresses stay as they are.
+    Keys, nodes and their addresses stay as they are. So do migrations, except those of an application that needed a
+    maintenance: then its data go back too, and it needs --accept writes-dropped. See `farmctl help migrations`.
 
     Without CHANGE, at a terminal, it offers the last change of any kind. In a script that means `config`, so say
     `farmctl rollback release` there. A plain number takes the whole configuration back TO that revision.
@@ -146,7 +147,8 @@ def _undo_release(
     undone = undone_with(entries, release)
     paths = list(release.parts or ())
     _show_undone(undone)
-    if migrated := [entry.name for entry in undone if entry.has_migration]:
+    is_application = any(map(layout.application_at, paths))  # Its plan says what becomes of the data.
+    if not is_application and (migrated := [entry.name for entry in undone if entry.has_migration]):
         warn([f"a rollback does not undo the migration of {listed(migrated)}: the old code meets the new database"])
     sync.roll_back_release(session, goal.number, paths, message, accept)
 
