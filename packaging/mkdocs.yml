@@ -19,6 +19,7 @@ nav:
       - how-to/application.md
       - how-to/application-database.md
       - how-to/maintenance.md
+      - how-to/migrations.md
       - how-to/deploy.md
       - how-to/proxy.md
       - how-to/uploads.md
