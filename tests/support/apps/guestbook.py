@@ -2,6 +2,7 @@
 """A Django project whose releases change its schema, on PostgreSQL, MariaDB or SQLite."""
 
 import json
+import zlib
 
 from tests.support.apps.ledger import DJANGO, Ledger
 
@@ -88,9 +89,10 @@ web.command = "gunicorn --threads 4 --bind 0.0.0.0:$PORT wsgi"
 {keys}
 """,
         }
+        names = [f"m{i}_{zlib.crc32(operation.encode())}" for i, operation in enumerate(steps)]
         for i, operation in enumerate(steps):
-            dependencies = [("book", f"m{i - 1}")] if i else []
-            files[f"book/migrations/m{i}.py"] = _MIGRATION.format(dependencies=dependencies, operation=operation)
+            dependencies = [("book", names[i - 1])] if i else []
+            files[f"book/migrations/{names[i]}.py"] = _MIGRATION.format(dependencies=dependencies, operation=operation)
         self.must("rm -rf ./*")
         for name, text in files.items():
             path = self.lab.server("node1").path(f"{self.folder}/{name}")
