@@ -103,6 +103,7 @@ _OWN_CODES = {
     ("patch", OPERATION_DIED): patching.PATCH_DIED,
     ("patch", NO_OPERATION): patching.NO_PATCH,
     ("deploy", OPERATION_DIED): releases.DEPLOYMENT_DIED,
+    ("application", OPERATION_DIED): releases.DEPLOYMENT_DIED,
     ("secret", OPERATION_DIED): secrets.SECRET_CHANGE_DIED,
     ("deploy", NO_OPERATION): releases.NO_SUCH_DEPLOYMENT,
     (DEPLOYMENT, NO_OPERATION): releases.NO_SUCH_DEPLOYMENT,
