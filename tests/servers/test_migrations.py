@@ -167,6 +167,22 @@ def test_all_nodes_build_at_once_beside_other_work_and_a_rollback_builds_nothing
     assert (book.served()[1], book.must("cat /srv/farm/shop/home/tool", "node3")) == ("one", "one\n")
 
 
+def test_workers_on_a_node_that_is_away_need_consent(lab):
+    book, keys = book_on(lab), 'worker.idle = { command = "sleep infinity", instances = "all" }'
+    wait_healthy(lab, NODES)
+    assert book.deploy(keys=keys)[0] is None
+    before = book.served()
+    lose_power(lab, "node3")
+    Farm(lab).wait("the others serve", lambda: book.served() == before, seconds=60)
+
+    assert (book.deploy(renames=True, keys=keys)[0], book.served()) == ("risk-not-accepted", before)
+    assert book.steps_of("deploy . --yes --accept workers-unreached")[0] is None
+
+    get_power(lab, "node3")
+    wait_healthy(lab, NODES)
+    assert book.column in book.must("cat /srv/farm/shop/release/book/models.py", "node3")
+
+
 @pytest.mark.rotates(2)
 @pytest.mark.parametrize(
     ("step", "node"), [("migrate", "node1"), ("trial", "node2"), ("keep", "node3"), ("resume", "node1")]

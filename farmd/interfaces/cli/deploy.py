@@ -56,7 +56,11 @@ def deploy(
     message: NoteOption = "",
     accept: Annotated[
         list[str] | None,
-        typer.Option("--accept", metavar="overwrite|empty", help="Set unpublished changes aside; deploy an empty DIR"),
+        typer.Option(
+            "--accept",
+            metavar="CODE",
+            help="overwrite: set unpublished changes aside; empty: deploy an empty DIR; or a risk that a refusal names",
+        ),
     ] = None,
     canary: Annotated[
         int | None,

@@ -28,7 +28,13 @@ from farmd.config.app.values import APP_FILE, AppConfig, Instances
 from farmd.config.module.proxy_text import PROXY_MODULE
 from farmd.control.operations import clock
 from farmd.control.operations.apps import data, maintenance
-from farmd.control.operations.apps.migration import Migrating, dropped_writes, settle, switch_in_maintenance
+from farmd.control.operations.apps.migration import (
+    Migrating,
+    dropped_writes,
+    settle,
+    switch_in_maintenance,
+    unstopped_workers,
+)
 from farmd.control.operations.apps.modules import await_removal, change_modules, living_nodes
 from farmd.control.operations.apps.plan import AppPlan, check_on_nodes, module_texts, plan_release, release_file
 from farmd.control.operations.apps.provisions import (
@@ -45,6 +51,7 @@ from farmd.control.operations.deploying.archive import remove_unpacked, unpack
 from farmd.control.operations.deploying.deploy import KIND as RELEASE_KIND
 from farmd.control.operations.deploying.deploy import release_plan, run_release_order
 from farmd.control.operations.deploying.sync import sync
+from farmd.control.operations.module_changes.module_change import nodes_of
 from farmd.control.operations.planning import is_busy, member_status, serving_nodes
 from farmd.control.operations.progress import Progress, Steps, run, uninterrupted, wait
 from farmd.control.operations.runner import OperationKind, Run
@@ -113,6 +120,9 @@ def _deploy(deployment: AppRun) -> Steps[None]:
             outlook = yield from _look_ahead(deployment, order, plan)
             if outlook.builds:  # Other changes may have come in between.
                 plan = plan_release(cluster, text, vip=order.vip, databases=provisions.databases, pair=provisions.pair)
+            if outlook.needs_maintenance:
+                live = parse_app(release_file(cluster, order.name) or text)
+                _require_accepted(deployment, unstopped_workers(live, nodes_of(cluster)))
         check_on_nodes(cluster, plan)
         changed = {**plan.before_files, **plan.after_files}
         deployment.state.former = {module: plan.modules.get(module, "") for module in changed}
@@ -156,9 +166,7 @@ def _look_ahead(deployment: AppRun, order: AppOrder, plan: AppPlan) -> Steps[Out
     is_suspended = maintenance.is_suspended(cluster, order.name)
     if release.action == "rollback":
         risk = dropped_writes(cluster, order.name, release.version)
-        require_consent(
-            ChangePlan(deployment.record.what, (), (risk,) if risk else ()), replace(deployment.record.consent, plan="")
-        )
+        _require_accepted(deployment, risk)
         if not (risk or is_suspended):
             return Outlook()
         return Outlook((yield from deployment.aside(build_release(cluster, release))), needs_maintenance=True)
@@ -176,6 +184,14 @@ def _look_ahead(deployment: AppRun, order: AppOrder, plan: AppPlan) -> Steps[Out
             outlook, builds=outlook.builds or (yield from build_release(cluster, release)), needs_maintenance=True
         )
     return outlook
+
+
+def _require_accepted(deployment: AppRun, risk: Risk | None) -> None:
+    """Raise Refused unless `risk`, which may have arisen after the plan was shown, is accepted."""
+    if risk:
+        # A client sends its consent only if the plan asks for it.
+        accept = (*deployment.record.consent.accept, *(deployment.order.release.accept or ()))
+        require_consent(ChangePlan(deployment.record.what, (), (risk,)), Consent(accept=accept))
 
 
 def _inherit_maintenance(deployment: AppRun) -> Steps[None]:

@@ -12,7 +12,7 @@ Until 5 no node has switched and no visitor has written, so the copy is the way 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
@@ -21,9 +21,9 @@ from farmd.base.errors import FarmError
 from farmd.base.findings.catalogue import migrations as findings
 from farmd.base.findings.catalogue.sync import SYNC_BUSY, SYNC_STALE
 from farmd.base.net.codec import to_json
-from farmd.base.phrases import counted, duration
+from farmd.base.phrases import counted, duration, listed
 from farmd.base.terminal import printable
-from farmd.config.app.values import AppConfig
+from farmd.config.app.values import AppConfig, Instances
 from farmd.control.operations import clock
 from farmd.control.operations.apps import maintenance
 from farmd.control.operations.apps.modules import living_nodes
@@ -34,6 +34,8 @@ from farmd.control.operations.clients import Clients
 from farmd.control.operations.deploying.release import StagedRelease
 from farmd.control.operations.deploying.sync import sync
 from farmd.control.operations.progress import Polls, Progress, Steps, is_unreached, retry, run, uninterrupted
+from farmd.model.answers import MemberData
+from farmd.model.cluster.nodes import SILENT
 from farmd.model.migrations import BEFORE, UNDONE
 from farmd.model.plans import Needs, Risk
 from farmd.model.rolling import ReleaseOrder
@@ -78,6 +80,20 @@ def dropped_writes(cluster: Clients, name: str, version: int) -> Risk | None:
     span = counted(minutes, "minute") + (f" ({duration(60 * minutes)})" if minutes > 120 else "")
     text = f"{name} gets its data of {made:%Y-%m-%d %H:%M} UTC back, and loses up to {span} of writes"
     return Risk("writes-dropped", f"{text}. The present data are kept aside", Needs.CODE)
+
+
+def unstopped_workers(app: AppConfig, members: Iterable[MemberData]) -> Risk | None:
+    """Return the risk that workers of `app` go on during a maintenance, on those `members` that are away.
+
+    Nothing else of it does any work there: no proxy sends them requests, and timers and single workers need a lease.
+    So do all workers of an application with `data`.
+    """
+    workers = [worker.name for worker in app.workers if worker.instances is Instances.ALL]
+    away = [member["name"] for member in members if member["state"] in SILENT]
+    if app.data or not (workers and away):
+        return None
+    text = f"farmd cannot stop {listed(workers)} on {listed(away)}, so old code might write to the new schema"
+    return Risk("workers-unreached", f"{text}. First bring each node back, or switch it off", Needs.CODE)
 
 
 def switch_in_maintenance(
