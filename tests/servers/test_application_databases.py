@@ -38,8 +38,8 @@ def lab(module_servers, package):
     return lab
 
 
-def refusal(ledger, command):
-    done = ledger.run(f"farmctl --json {command}")
+def refusal(ledger, command, node="node1"):
+    done = ledger.run(f"farmctl --json {command}", node)
     assert done.returncode, done.stdout
     return json.loads(done.stderr.splitlines()[-1])["data"]["finding"]
 
@@ -138,8 +138,8 @@ def test_a_dump_of_another_server_is_imported_and_a_bad_one_changes_nothing(lab)
     for spoil in ("head -n -20 /opt/old.sql", "head -c 2000 /opt/old.dump", "sed s/^42/x/ /opt/old.sql", "true"):
         done = shop.run(f"{spoil} >/opt/bad; farmctl module import shop /opt/bad --yes", node)
         assert (done.returncode, "Nothing has changed" in done.stderr) == (1, True), done.stderr
-    done = shop.run("echo 'CREATE TABLE book_entry ()' >/opt/bad; farmctl module import shop /opt/bad --yes", node)
-    assert (done.returncode, "`migrate` fails" in done.stderr) == (1, True), done.stderr
+    shop.must("echo 'CREATE TABLE book_entry ()' >/opt/bad", node)
+    assert refusal(shop, "module import shop /opt/bad --yes", node) == "migration-failed"
     assert shop.numbers() == before
 
     shop.must("farmctl module import shop /opt/old.dump --yes", node)
