@@ -151,10 +151,10 @@ class Switch(StrEnum):
 def maintenance(
     session: Session, module: ModuleArgument, switch: Annotated[Switch, typer.Argument(metavar="on|off")]
 ) -> None:
-    """Show an application's visitors a maintenance page, on all nodes, or end that.
+    """Show an application's maintenance page, or end that.
 
-    They get status 503, and the release's own maintenance.html if it has one. Static files are still served, and the
-    application's processes go on.
+    Visitors get status 503, and the release's own maintenance.html if it has one. Static files are still served, and
+    the application's processes go on.
     """
     session.print_answer(session.client().set_maintenance(module, on=switch is Switch.ON))
 

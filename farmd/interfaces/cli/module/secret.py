@@ -45,7 +45,7 @@ def secret(
     resume: ResumeOption = False,
     abort: AbortOption = False,
 ) -> None:
-    """Set an application's secret on all nodes, or list their names.
+    """Set an application's secret on all nodes, or list them.
 
     The value comes from a prompt or from stdin. The application's processes get it as an environment variable, and
     restart node by node. If one fails with it, all get the old value back. This works before the first deployment, too.
