@@ -58,7 +58,7 @@ class RehearsalOrder:
 
     application: str
     build: str
-    within_s: float
+    within_s: int
     ident: str
     """Tells a new order from one that is repeated to ask for its result."""
 

@@ -6,6 +6,7 @@ Nothing here changes the live release or its data, so other operations may run m
 
 from __future__ import annotations
 
+import math
 import secrets
 from collections.abc import Mapping
 from contextlib import suppress
@@ -82,7 +83,7 @@ def examine(cluster: Clients, app: AppConfig, release: ReleaseOrder, modules: Ma
         yield Progress("rehearsed", "the release has nothing to migrate", values={"changes": []})
         return replace(outlook, is_migration_empty=True)
     else:
-        order = RehearsalOrder(app.name, "", migrate_timeout_s(modules[app.name]), secrets.token_hex(8))
+        order = RehearsalOrder(app.name, "", math.ceil(migrate_timeout_s(modules[app.name])), secrets.token_hex(8))
         rehearsal = yield from _rehearse(cluster, stores[0], order, outlook.builds)
     if rehearsal.failure and not rehearsal.doubt:
         raise REHEARSAL_FAILED.error(application=app.name, cause=rehearsal.failure)
