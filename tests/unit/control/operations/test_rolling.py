@@ -117,6 +117,7 @@ class Site(AbstractContextManager):
     paths = ("/www",)
     version = 2
     is_loaded = True
+    has_migrated = False
 
     def __init__(self):
         self.failing = {}

@@ -10,7 +10,7 @@ import subprocess
 
 import pytest
 
-from farmd.files.shared_paths import publication, stage
+from farmd.files.shared_paths import publication, trees
 from farmd.files.shared_paths.publication import Publication
 from tests.unit.files.shared_paths.cluster import assert_equal, contents, refusal
 
@@ -47,14 +47,14 @@ def test_a_program_sees_the_new_files_in_its_working_directory(make_cluster):
 
 def test_no_link_dangles_at_any_moment_of_a_switch(make_cluster, monkeypatch):
     one, two = make_cluster(2).agents
-    swap = stage._swap
+    swap = trees.swap
     dangling = []
 
     def watched(*arguments):
         swap(*arguments)
         dangling.append([each.name for each in two.site.rglob("*") if not each.exists()])
 
-    monkeypatch.setattr(stage, "_swap", watched)
+    monkeypatch.setattr(trees, "swap", watched)
     one.write("releases/2/page", "second")
     (one.site / "current").symlink_to("releases/2")
     (one.site / "css/a").symlink_to("../current/page")

@@ -146,14 +146,14 @@ def test_no_version_takes_mounted_uploads_away(cluster, mount):
 
 def test_what_programs_do_during_and_after_a_switch_holds(cluster, monkeypatch):
     one, two = cluster.agents
-    swap = stage._swap
+    swap = trees.swap
 
     def late(*arguments):
         two.write("css/uploads/photo", "stays")
         two.write("img/uploads/photo", "set aside")
         swap(*arguments)
 
-    monkeypatch.setattr(stage, "_swap", late)
+    monkeypatch.setattr(trees, "swap", late)
     deleted = two.write("css/deleted.log", "old")
     shutil.rmtree(one.site / "img")
     one.write("index.html", "second")
@@ -187,7 +187,7 @@ def test_a_crash_before_any_step_loses_no_upload(cluster, monkeypatch):
 
         return step
 
-    for module, name in ((trees, "move"), (trees, "flush"), (stage, "_swap"), (stage, "_move_back")):
+    for module, name in ((trees, "move"), (trees, "flush"), (trees, "swap"), (stage, "_move_back")):
         monkeypatch.setattr(module, name, crashing(getattr(module, name)))
     monkeypatch.setattr(Transaction, "__exit__", lambda *_: None)
     outcomes = set()

@@ -16,7 +16,7 @@ import pytest
 from farmd.base.files.owners import user_id
 from farmd.base.privacy import private
 from farmd.config.shared_paths import SharedPath
-from farmd.files.shared_paths import stage, trees
+from farmd.files.shared_paths import trees
 from farmd.files.shared_paths.sandbox import confined
 from farmd.files.shared_paths.transaction import Transaction
 from farmd.files.shared_paths.version_store import manifest, packs, store
@@ -431,7 +431,7 @@ def test_a_crash_before_any_step_leaves_the_old_or_the_new_version_whole(make_cl
 
         return step
 
-    for module, name in ((packs, "sync_folder"), (trees, "flush"), (store, "replace_file"), (stage, "_swap")):
+    for module, name in ((packs, "sync_folder"), (trees, "flush"), (store, "replace_file"), (trees, "swap")):
         monkeypatch.setattr(module, name, crashing(getattr(module, name)))
     monkeypatch.setattr(Transaction, "__exit__", lambda *_: None)
     for steps in range(0, 100, stride):

@@ -55,7 +55,8 @@ class Node:
             raise DaemonUnreachable(node, "it is away", "Wait")
         return await self.cluster[node].ask(method, path, body=body)
 
-    async def call_all(self, method, path, body, *, within_s):
+    async def call_all(self, method, path, body, *, within_s, only):
+        assert only is None
         calls = (self.call(node, method, path, body, within_s=within_s) for node in NAMES)
         return dict(zip(NAMES, await asyncio.gather(*calls, return_exceptions=True), strict=True))
 

@@ -48,7 +48,7 @@ DECISIONS = {
         "allow_from",  # It concerns the ports of the module that has it.
         "disposable replicated packages",
         "database: product module names extensions",
-        "application: name data",
+        "application: name data start_timeout",
         "compose: project engine services private_ports files env_files profiles",
         "release: path user prepare_command migrate_command timeout",
     ),
