@@ -182,12 +182,14 @@ OTHER_ROUTES = {
         PUT patch/jobs/{job}, DELETE patch/jobs/{job}, PUT restores/{restore}/{task}, PUT rolls/{roll},
         POST rolls/{roll}/end, POST rolls/{roll}/measure, POST rolls/{roll}/renew, POST rolls/{roll}/script,
         POST rolls/{roll}/stage, POST sync/jobs/{job}, POST units/{unit}/restart, POST upgrade/package,
-        PUT tasks/{task}, DELETE tasks/{task}, POST upload-folders/refill, POST upload-folders/undelete""",
+        PUT tasks/{task}, DELETE tasks/{task}, POST upload-folders/refill, POST upload-folders/undelete,
+        PUT applications/{application}/suspension, PUT modules/{module}/rehearsal, POST move-holds""",
     "bring news from a node or a script": """
         POST accounts, POST blocks/news, POST configuration/lock, POST configuration/newest,
         POST configuration/take, PUT drain-owners/{member}, POST modules/{module}/backup-record,
         POST modules/{module}/resources, POST modules/{module}/say, POST openid/owners, PUT operations/{operation},
-        POST removals, POST secrets, POST sign-outs, POST timer-runs, POST verdict/report, POST verdict/wake""",
+        POST maintenance, POST removals, POST secrets, POST sign-outs, POST timer-runs, POST verdict/report,
+        POST verdict/wake""",
 }
 """The routes besides GET that are no row of the table, by what they do. A route for people's orders needs a row."""
 
