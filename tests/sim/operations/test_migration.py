@@ -12,6 +12,7 @@ from types import SimpleNamespace
 import pytest
 
 from farmd.base.errors import FarmError
+from farmd.base.findings.catalogue.migrations import MIGRATION_HAS_NO_COPY
 from farmd.base.findings.catalogue.provisions import TASK_FAILED
 from farmd.config.app.values import AppConfig
 from farmd.control.operations.apps import migration
@@ -20,6 +21,7 @@ from farmd.control.operations.progress import done
 from farmd.control.operations.runner import OperationKind, conduct
 from farmd.model.migrations import DataLineage
 from farmd.model.operations import OperationPhase, OperationRecord
+from farmd.model.plans import Needs
 from farmd.model.rolling import ReleaseOrder
 from farmd.modules.databases.job import MigrationAction
 
@@ -164,3 +166,28 @@ def test_code_and_data_match_and_no_write_is_lost(monkeypatch, release, fault):
             break
 
     assert (len(endings), fault_at > 10) == (2, True)
+
+
+def test_without_a_copy_the_old_release_starts_only_on_a_persons_order(monkeypatch):
+    nodes, saved = Nodes(None, None), []
+    nodes.install(monkeypatch)
+    nodes.is_suspended, copies = True, dict(nodes.copies)
+    state = migration.Migrating("270108120000", 60, may_differ=True)
+
+    with pytest.raises(FarmError) as refusal:
+        list(migration.settle(None, "shop", state, saved.append, is_ordered=False))
+    assert (MIGRATION_HAS_NO_COPY.matches(refusal.value), nodes.is_suspended, saved) == (True, True, [])
+
+    list(migration.settle(None, "shop", state, saved.append, is_ordered=True))
+    assert (nodes.is_suspended, saved[-1], nodes.copies) == (False, None, copies)
+
+
+@pytest.mark.parametrize(("copies", "code"), [(FIRST.copies, "writes-dropped"), ({}, "schema-stays")])
+def test_a_rollback_across_a_migration_needs_the_code_of_what_it_does_to_the_data(monkeypatch, copies, code):
+    nodes = Nodes(None, None)
+    nodes.install(monkeypatch)
+    nodes.lineage = DataLineage("old", copies)
+
+    risk = migration.dropped_writes(None, "shop", 1)
+
+    assert (risk.code, risk.needs) == (code, Needs.CODE)
