@@ -76,7 +76,7 @@ class OperationRecord:
     consent: Consent = _ASKED_BY_FARMCTL
     """What the person agreed to at its beginning."""
     is_aside: bool = False
-    """It runs, but changes nothing for now, as during a build. It holds up only what has the same `subject`."""
+    """The operation only builds or rehearses for now, so operations on another `subject` may run beside it."""
 
     @property
     def subject(self) -> str:

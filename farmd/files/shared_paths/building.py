@@ -68,7 +68,8 @@ class ApplicationFolder:
     def await_build(self, root: str, report: Callable[..., None], *, is_fresh: bool = False) -> str:
         """Wait for the build of the release with this `root`, and return its folder; "" if this node has begun none.
 
-        Unless it `is_fresh`, an earlier build stands in for one that fails: a rollback needs no package registry.
+        If the build fails, a kept build of the same release is used, so that a rollback needs no package registry.
+        With `is_fresh`, the failure is raised instead.
         """
         try:
             with self._node.failing(self._tree.path):

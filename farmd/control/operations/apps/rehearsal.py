@@ -39,7 +39,7 @@ _POLL_S = 0.2
 
 @dataclass(frozen=True, slots=True)
 class Outlook:
-    """What is known of a release before it touches anything."""
+    """A release's builds, and which way its migration must take. Found before the live release is touched."""
 
     builds: Mapping[str, str] = field(default_factory=dict)
     """The folder of its build, by node."""

@@ -35,9 +35,8 @@ def sync_plan(action: str, request: SyncRequest, me: str, version: int) -> Chang
             goal = f"version {request.version}" if request.version else "the version before"
             what = f"Take {paths} back to {goal}"
             steps = (stage, PlanStep("switch", "The nodes switch to those files"))
-            if not (
-                request.roll or request.only_builds or request.data
-            ):  # Else it is a step of planned work, whose own plan has asked for the consent.
+            is_step_of_operation = request.roll or request.only_builds or request.data
+            if not is_step_of_operation:  # An operation's own plan has asked for the consent.
                 risks.append(Risk("rolled-back", f"Clients get the files of {goal} again. No migration is undone"))
         case "discard":
             what = f"Undo the changes of {paths} on {me}"

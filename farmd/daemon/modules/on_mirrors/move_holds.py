@@ -93,7 +93,7 @@ class _Move:
     until_s: int
     """When the hold lapses, in seconds since 1970."""
     has_stopped: bool = False
-    """It has had no clients since. It may come back to `primary`, if it does not start on its other node."""
+    """`primary` has given up the module's clients. It gets them back if the other node cannot start the module."""
 
 
 class MoveHolds(Controller):

@@ -80,11 +80,13 @@ class _Retries:
 
 @dataclass(frozen=True, slots=True)
 class SiteRequests:
-    """What this node's running proxies do with the requests of one application. See `NodeMaintenanceData`."""
+    """The state of one application's requests in this node's running proxies."""
 
     are_held: bool
     waiting: int
+    """The number of requests that have been passed on, and have not ended."""
     routes_to: list[str] | None
+    """The nodes that would get a new request; None if no proxy runs."""
 
 
 class ModuleProxy:
@@ -103,7 +105,7 @@ class ModuleProxy:
         self._me = config.me.name
         self._modules = config.modules
         self._holds: Mapping[str, RequestHold] | None = None
-        """What the hold files say; None if that is not known."""
+        """By module, the holds as last written to HAProxy's files; None if that is not known."""
         self._settings_digest = files.settings_digest(self.site)
         self._view: View | None = None
         self._reading: ProxyReading | None = None
