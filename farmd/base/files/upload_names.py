@@ -105,13 +105,16 @@ def find_database(folder: Path) -> str:
 
 def _is_sqlite(entry: os.DirEntry[str]) -> bool:
     is_named_so = entry.name.endswith(SQLITE_SUFFIXES)
-    return is_named_so and entry.is_file(follow_symlinks=False) and is_database(Path(entry.path))
+    return is_named_so and entry.is_file(follow_symlinks=False) and has_sqlite_header(Path(entry.path))
 
 
 def is_database(file: Path) -> bool:
     """Return whether the plain `file` is one of a database server, or begins like a database of SQLite."""
-    if file.name in _DATABASE_FILES:
-        return True
+    return file.name in _DATABASE_FILES or has_sqlite_header(file)
+
+
+def has_sqlite_header(file: Path) -> bool:
+    """Return whether `file` begins like a database of SQLite. A link is not followed."""
     with suppress(OSError), scoped(os.open(file, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)) as fd:
         return os.read(fd, len(_SQLITE_HEADER)) == _SQLITE_HEADER
     return False

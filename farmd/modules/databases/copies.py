@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Protocol
 
 from farmd.base.errors import NotFound
-from farmd.base.files.upload_names import SQLITE_SUFFIXES, is_database
+from farmd.base.files.upload_names import has_sqlite_header
 from farmd.base.findings.catalogue.application_data import DATA_HAVE_MOVED
 from farmd.base.findings.catalogue.migrations import NO_ROOM_FOR_COPY
 from farmd.base.findings.catalogue.provisions import DATABASE_REFUSES, NO_SUCH_DATABASE
@@ -24,6 +24,7 @@ from farmd.modules.apps.data_links import is_mounted_writable
 from farmd.modules.databases.sql_server import SqlServer
 
 _SPARE_BYTES = 64 << 20
+_SMALLEST_PAGE_BYTES = 512
 
 
 class DataCopies(Protocol):
@@ -124,14 +125,14 @@ class SqliteCopies:
 
 
 def sqlite_files(top: Path, data: str) -> list[str]:
-    """Return the databases of SQLite at or below `data` in the folder `top`.
+    """Return the databases of SQLite at or below `data` in the folder `top`, whatever they are called."""
+    found = [top / data, *(Path(folder, name) for folder, _, names in os.walk(top / data) for name in names)]
+    return sorted(str(path.relative_to(top)) for path in found if _is_sqlite(path))
 
-    Below the first level only the usual names count: there may be a million uploads.
-    """
-    found = [top / data]
-    for folder, _, names in os.walk(top / data):
-        found += [Path(folder, name) for name in names if Path(folder) == top / data or name.endswith(SQLITE_SUFFIXES)]
-    return sorted(str(path.relative_to(top)) for path in found if path.is_file() and is_database(path))
+
+def _is_sqlite(path: Path) -> bool:
+    # A database consists of whole pages, so hardly any upload has to be opened.
+    return path.is_file() and path.stat().st_size % _SMALLEST_PAGE_BYTES == 0 and has_sqlite_header(path)
 
 
 def _copy_sqlite(source: Path, target: Path) -> None:
