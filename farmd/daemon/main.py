@@ -193,7 +193,8 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
     daemon.add(PeerWatch(config, nodes, daemon.heard, daemon.emit, has_farm_web=arguments.systemd))
     operations = Operations(config, daemon.launcher, nodes, daemon.heard, coordinator.between_changes, daemon.emit)
     coordinator.refuse_during_operation = operations.refuse_change
-    coordinator.running_operations = lambda: [record.ident for record in operations.book.open if record.is_running]
+    daemon.running_operations = lambda: [record.ident for record in operations.book.open if record.is_running]
+    coordinator.running_operations = daemon.running_operations
     daemon.add(operations)
     daemon.add(Uploads(config.state_dir, config.me.name, operations))
     daemon.add(ConsoleJobRoutes(config, daemon.launcher, operations))

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -55,6 +55,7 @@ class Daemon:
         """Starts what outlives this process."""
         self.events = EventLog(server.state_dir, on_event=self.notify)
         self.controllers: list[Controller] = []
+        self.running_operations: Callable[[], Collection[str]] = tuple
         self.farm: LocalFarm | None = None
         self.guard = Authenticator()
         """Identifies callers from the network."""

@@ -82,7 +82,7 @@ from farmd.daemon.changes.warnings import (
 from farmd.daemon.policy.prediction import Prediction
 from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, StepResult
-from farmd.daemon.runtime.routes import ApiRoute
+from farmd.daemon.runtime.routes import ApiRoute, operation_of
 from farmd.daemon.runtime.store_check import make_store_folder
 from farmd.model.answers import Operation
 from farmd.model.cluster.nodes import NodeId
@@ -266,7 +266,7 @@ class ConfigurationRoutes(Controller):
         """Make the next revision from the files on this node, another farm.toml, a command, or an earlier revision."""
         if not 0 <= body.confirm_s <= _LONGEST_CONFIRM_S:
             raise CONFIRM_OUT_OF_RANGE.error(confirm_s=body.confirm_s)
-        view, operation = await self._view(), _operation_of(request)
+        view, operation = await self._view(), operation_of(request)
         heard = await self._coordinator.heard() if body.revision is not None else {}
         draft = await self._coordinator.prepare(partial(self._draft, body, view, heard))
         firsts = {body.data_of: body.data_on, **(body.first_primaries or {})}
@@ -498,11 +498,6 @@ class ConfigurationRoutes(Controller):
         newest = await asyncio.to_thread(self._coordinator.newest)
         packed = newest.pack() if newest.rank > _parse_rank(body.place) else ""
         return dict(to_json(NewestAnswer(packed, await asyncio.to_thread(self._why_unfit))))
-
-
-def _operation_of(request: Request) -> str:
-    """Return the ident of the planned operation that has sent `request`, or "" if a person has."""
-    return request.headers.get("farmd-operation", "")
 
 
 def _unconfirmed_finding(left_s: float, is_undo_empty: bool) -> Finding:

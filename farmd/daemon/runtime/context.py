@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Collection, Mapping
 from enum import StrEnum
 from pathlib import Path
 from typing import Any, Protocol
@@ -30,6 +30,8 @@ class DaemonContext(Protocol):
     """Starts what outlives this process."""
     events: EventLog
     controllers: list[Controller]
+    running_operations: Callable[[], Collection[str]]
+    """Returns the idents of the planned operations that run."""
 
     def add(self, controller: Controller) -> None:
         """Register `controller`, so that the daemon runs it, shows it in `status`, and serves its routes."""

@@ -213,3 +213,8 @@ def _body_of(answer: Callable[..., object]) -> type | None:
             declared.append((name, get_type_hints(answer)[name], default))
     # No repr: it may hold a password.
     return make_dataclass("Body", declared, kw_only=True, repr=False) if declared else None
+
+
+def operation_of(request: Request) -> str:
+    """Return the ident of the planned operation that has sent `request`, or "" if a person has."""
+    return request.headers.get("farmd-operation", "")

@@ -57,6 +57,12 @@ ROLLBACK_NEEDS_DATA = refusal(
     "it cannot use the present data of {application}",
     "Run `farmctl rollback release {application}`, which takes the data back, too",
 )
+DATA_ONLY_FROM_OPERATION = refusal(
+    "data-only-from-operation",
+    "data",
+    "only a running deployment or rollback can know which data an application has",
+    "Leave the field out. `farmctl rollback release` takes the data back, too",
+)
 MIGRATION_HAS_NO_COPY = refusal(
     "migration-not-undone",
     "application {application}",

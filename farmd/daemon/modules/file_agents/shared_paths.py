@@ -19,6 +19,7 @@ import farmd
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError, reason_and_file, writing
 from farmd.base.files.durable import replace_file
+from farmd.base.findings.catalogue.migrations import DATA_ONLY_FROM_OPERATION
 from farmd.base.findings.catalogue.sync import (
     NOTHING_IS_SHARED,
     SYNC_AGENT_DOWN,
@@ -45,7 +46,7 @@ from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.events import commanded_by
 from farmd.daemon.runtime.process import KeptProcess, ProcessEvent
-from farmd.daemon.runtime.routes import ApiRoute, Query
+from farmd.daemon.runtime.routes import ApiRoute, Query, operation_of
 from farmd.files.shared_paths import agent_calls as calls
 from farmd.files.shared_paths.gate import SyncGate
 from farmd.files.shared_paths.settings import SyncSettings
@@ -93,7 +94,7 @@ class SharedPaths(Controller):
             ApiRoute("/v1/sync/jobs/{job}", "SyncJob", self._steer, "POST", is_command=False),
             ApiRoute("/v1/sync/history", "SyncHistory", self._history),
         )
-        self._config, self._ring, self._engine = config, ring, engine
+        self._config, self._ring, self._engine, self._daemon = config, ring, engine, daemon
         self._settings = _agent_settings(config, ring)
         self._file = config.state_dir / "sync" / "settings.json"
         program = LastingProcess(
@@ -284,6 +285,7 @@ class SharedPaths(Controller):
 
     async def _begin(
         self,
+        request: Request,
         consent: Consent,
         *,
         action: str = "publish",
@@ -307,6 +309,8 @@ class SharedPaths(Controller):
         """
         if action not in _ACTIONS:
             raise UNKNOWN_SYNC_WORD.error(name="action", word=repr(action), known=_ACTIONS)
+        if data and operation_of(request) not in self._daemon.running_operations():
+            raise DATA_ONLY_FROM_OPERATION.error()
         self._refuse_unless_shared()
         accept = [code for code in consent.accept if code in LOSSES]
         paths = [str(path) for path in paths or ()]
