@@ -101,11 +101,14 @@ def load_application(
         if shared.has_data and not is_mounted_writable(layout.data_folder(name)):
             return  # It runs on another node.
         if not is_first:
-            _restart_processes(name, me, daemon, report)
+            _restart_processes(name, me, daemon, report, awaits_page=is_tentative)
         elif is_tentative:
             asyncio.run(_await_first_start(name, me))
         if shared.has_data and is_tentative:
-            _await_answer(name, me, daemon)
+            # No other node serves it, so the way back must not wait until the checks have had all their time.
+            _await_answer(name, me, daemon, _ANSWER_S)
+        elif is_tentative and not is_first:
+            _await_answer(name, me, daemon, services.STAYS_S)
     except FarmError as error:
         if is_confined(name) and (refused := refused_since_prepare(name)):
             raise refusal_error(name, refused) from error
@@ -194,28 +197,26 @@ def _run_once(
     _report_refusal(name, refused, report)
 
 
-def _restart_processes(name: str, me: str, daemon: Client, report: Callable[..., None]) -> None:
+def _restart_processes(name: str, me: str, daemon: Client, report: Callable[..., None], *, awaits_page: bool) -> None:
     """Restart the web process of the application `name`, and the workers that run here. Raises FarmError."""
     workers = asyncio.run(systemd.running(layout.unit(name, "worker-*")))
-    processes = [LoadedService(layout.unit(name, WEB), listens=True), *map(LoadedService, workers)]
+    web = LoadedService(layout.unit(name, WEB), listens=True, has_page=awaits_page)
+    processes = [web, *map(LoadedService, workers)]
     report("restarting", units=[process.unit for process in processes])
     services.restart(processes, services.invocations(processes), me, daemon)
 
 
-def _await_answer(name: str, me: str, daemon: Client) -> None:
-    """Wait a while until the application `name` passes its checks here. Raises FarmError if its web process ends.
-
-    No other node serves it, so the way back must not wait until the checks have had all their time.
-    """
+def _await_answer(name: str, me: str, daemon: Client, within_s: float) -> None:
+    """Wait a while until the application `name` passes its checks here. Raises FarmError if its web process ends."""
     web = layout.unit(name, WEB)
-    until_s = time.monotonic() + _ANSWER_S
+    until_s = time.monotonic() + within_s
     while time.monotonic() < until_s:
         if (state := asyncio.run(systemd.show(web))).active == "failed":
             asyncio.run(services.require_start(LoadedService(web), state, me))
         with suppress(FarmError):  # The deployment asks again.
             if all(check["passes"] for check in daemon.run_checks(modules=[name]).data["checks"]):
                 return
-        time.sleep(5 * _POLL_S)
+        time.sleep(_POLL_S)
 
 
 async def _await_first_start(name: str, me: str) -> None:

@@ -32,11 +32,11 @@ _PROPERTIES = (
     *("MainPID", "ControlGroup", "WorkingDirectory", "ExecStart", "ExecStop"),
 )
 _PATH = re.compile(r"(?<![\w./])/[^\s\0'\";:]+")
-_STAYS_S = 1.0
+STAYS_S = 1.0
 """A program that cannot load its code mostly ends within this time."""
 _LOADS_S = 10.0
 _BUSY_NS = 30_000_000
-"""A program that uses less processor time than this within `_STAYS_S` pauses."""
+"""A program that uses less processor time than this within `STAYS_S` pauses."""
 _POLL_S = 0.05
 
 
@@ -47,6 +47,8 @@ class LoadedService:
     unit: str
     listens: bool = False
     """It has had a listening socket, so it has started when it has one again."""
+    has_page: bool = False
+    """The caller asks for its page, which tells sooner than `STAYS_S` that it has loaded its code."""
 
 
 def running_from(top: Path, folders: Sequence[Path]) -> list[LoadedService]:
@@ -190,9 +192,9 @@ async def _comes_up(service: LoadedService, state: systemd.UnitState) -> bool:
     while not state.main_pid or processes.find(state.main_pid):
         waited_s = time.monotonic() - began_s
         if service.listens:
-            if waited_s >= START_S or (waited_s >= _STAYS_S and _listens(state.cgroup)):
+            if waited_s >= START_S or ((service.has_page or waited_s >= STAYS_S) and _listens(state.cgroup)):
                 return True
-        elif waited_s >= _LOADS_S or time.monotonic() - busy_s >= _STAYS_S:
+        elif waited_s >= _LOADS_S or time.monotonic() - busy_s >= STAYS_S:
             return True
         elif (now_used_ns := _used_ns(state.cgroup)) - used_ns > _BUSY_NS:
             used_ns, busy_s = now_used_ns, time.monotonic()
