@@ -28,6 +28,7 @@ SUITE = (
     SuiteEntry("proxy", 720, "bench.balancers proxy", _KEEPALIVED),
     SuiteEntry("crawler", 270, "bench.crawler"),
     SuiteEntry("deploy", 330, "bench.files.deploy"),
+    SuiteEntry("builds", 240, "bench.files.builds"),
     SuiteEntry("growth", 100, "bench.cost.growth --nodes 3,10 --seconds 10"),
     SuiteEntry("whole_node", 420, "bench.cost.whole_node"),
     SuiteEntry("applications", 600, "bench.cost.applications"),

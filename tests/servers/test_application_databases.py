@@ -138,9 +138,12 @@ def test_a_dump_of_another_server_is_imported_and_a_bad_one_changes_nothing(lab)
     for spoil in ("head -n -20 /opt/old.sql", "head -c 2000 /opt/old.dump", "sed s/^42/x/ /opt/old.sql", "true"):
         done = shop.run(f"{spoil} >/opt/bad; farmctl module import shop /opt/bad --yes", node)
         assert (done.returncode, "Nothing has changed" in done.stderr) == (1, True), done.stderr
-    shop.must("echo 'CREATE TABLE book_entry ()' >/opt/bad", node)
-    assert refusal(shop, "module import shop /opt/bad --yes", node) == "migration-failed"
     assert shop.numbers() == before
+    shop.must("echo 'CREATE TABLE book_entry ()' >/opt/bad", node)
+    with Ledger(lab, "shop", timeout_s=45).visitors() as writes:
+        assert refusal(shop, "module import shop /opt/bad --yes", node) == "migration-failed"
+        writes.wait_for_more()
+    assert (writes.failed, shop.numbers()) == ([], before | set(writes.acknowledged))
 
     shop.must("farmctl module import shop /opt/old.dump --yes", node)
     assert shop.get("/write/43") == ""

@@ -7,6 +7,11 @@ import time
 
 import pytest
 
+from farmd.base.errors import Refused
+from farmd.base.findings.catalogue.migrations import DATA_ONLY_FROM_OPERATION, ROLLBACK_NEEDS_DATA
+from farmd.control.operations.clients import Clients
+from farmd.control.operations.deploying.sync import sync
+from farmd.control.operations.progress import run
 from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
 from tests.servers.bytecode import install_on_all
@@ -20,6 +25,14 @@ pytestmark = [pytest.mark.lab, pytest.mark.long]
 
 NODES = ("node1", "node2", "node3")
 NAMES = {"postgresql": "shop", "mariadb": "blog", "sqlite": "notes"}
+OUTSIDE = """
+name = "outside"
+hosts = ["outside.example"]
+https = false
+migrate = "{migrate}"
+migration = "maintenance"
+web.command = "python3 -m http.server $PORT"
+"""
 on_each_store = pytest.mark.parametrize("store", STORES)
 
 
@@ -27,7 +40,7 @@ on_each_store = pytest.mark.parametrize("store", STORES)
 def lab(module_servers, package):
     lab = bare_servers(module_servers, len(NODES))
     install_on_all(lab, package)
-    type_in(lab, "node1", f"farmctl init --vip {VIP} --timing slow")
+    type_in(lab, "node1", f"farmctl init --vip {VIP}")
     for node in NODES[1:]:
         join(lab, node)
     return lab
@@ -43,15 +56,24 @@ def book_on(lab, store="postgresql"):
 
 
 @contextlib.contextmanager
-def unharmed_visitors(book, *, may_be_held=False):
-    """Have visitors write during the block. On a busy machine a hold may end in the maintenance page."""
+def unharmed_visitors(book):
+    """Have visitors write during the block."""
     with book.visitors() as writes:
         book.statuses.clear()
         yield
         writes.wait_for_more()
     print(f"{len(writes.acknowledged)} writes, {len(writes.failed)} failed: {book.statuses}")
-    assert book.statuses <= ({200, 503} if may_be_held else {200})
+    assert book.statuses == {200}
     assert set(writes.acknowledged) <= book.numbers()
+
+
+def deploy_until(book, step):
+    """Begin to deploy the written release, and return when that has reached `step`."""
+    book.must("systemd-run --quiet --collect --same-dir farmctl deploy . --yes")
+    until_s = time.monotonic() + 180
+    while step not in [one["step"] for one in book.lab.api("node1").status().data["operations"]]:
+        assert time.monotonic() < until_s
+        time.sleep(0.05)
 
 
 def changes_in(steps):
@@ -61,11 +83,19 @@ def changes_in(steps):
 @on_each_store
 def test_a_release_with_nothing_to_migrate_is_not_rehearsed(lab, store):
     book = book_on(lab, store)
+    with unharmed_visitors(book):
+        error, steps = book.deploy(mark="plain")
 
-    error, steps = book.deploy(mark="plain")
-
-    assert (error, steps.keys() & {"probe", "rehearse", "hold"}) == (None, {"probe"})
+    assert (error, steps.keys() & {"probe", "rehearse", "suspend"}) == (None, {"probe"})
     assert (book.served(), book.last_change()["has_migration"]) == ([book.column, "plain"], False)
+
+
+def test_visitors_wait_while_the_only_node_tries_a_broken_release(lab):
+    book = book_on(lab, "sqlite")
+    with unharmed_visitors(book):
+        error, steps = book.deploy(web=BROKEN)
+
+    assert (bool(error), steps.keys() >= {"hold", "revert"}, book.served()[1]) == (True, True, "plain")
 
 
 @pytest.mark.parametrize("store", ["postgresql", "mariadb"])
@@ -85,7 +115,7 @@ def test_a_renamed_column_fails_no_request(lab, store):
     plan = json.loads(book.must("farmctl --json deploy . --dry-run"))["data"]
     assert (f"book_entry.{book.column}" in plan["details"], book.served()[0] != book.column) == (True, True)
 
-    with unharmed_visitors(book, may_be_held=True):
+    with unharmed_visitors(book):
         error, steps = book.steps_of("deploy . --yes")
 
     assert (error, "hold" in steps, book.served()) == (None, True, [book.column])
@@ -107,7 +137,7 @@ def test_a_migration_that_fails_on_the_real_rows_touches_nothing(lab, store):
 def test_a_release_that_migrates_and_does_not_start_goes_back_with_its_data(lab, store):
     book = book_on(lab, store)
     before = book.served()
-    with unharmed_visitors(book, may_be_held=True):
+    with unharmed_visitors(book):
         error, steps = book.deploy(renames=True, web=BROKEN)
 
     assert (error, steps.keys() >= {"migrate", "restore"}, book.served()) == ("release-fails-with-data", True, before)
@@ -127,6 +157,53 @@ def test_a_rollback_across_it_needs_consent_and_keeps_the_replaced_data(lab, sto
 
     assert book.steps_of(f"{rollback} --accept writes-dropped")[0] is None
     assert (book.served(), book.numbers()) == ([book.column], earlier | {7})
+
+
+def test_no_other_door_takes_the_code_back_without_its_data(lab):
+    book, api = book_on(lab), lab.api("node1")
+    before, path = book.served(), f"/srv/farm/{book.name}/release"
+
+    with pytest.raises(Refused) as refusal:
+        api.begin_sync("rollback", [path], data={"schema": "any"}, yes=True)
+    assert DATA_ONLY_FROM_OPERATION.matches(refusal.value)
+    with pytest.raises(Refused) as refusal:
+        run(sync(Clients(api.path), "rollback", [path], yes=True))
+    assert (ROLLBACK_NEEDS_DATA.matches(refusal.value), book.served()) == (True, before)
+
+
+def test_an_abort_during_the_migration_brings_the_data_back(lab):
+    book = book_on(lab)
+    before = book.served()
+    rename = f'RenameField("entry", "{before[0]}", "other")'
+    book.write(rename, 'RunSQL("SELECT pg_sleep(8)")')
+    with unharmed_visitors(book):
+        deploy_until(book, "migrate")
+        book.must("farmctl deploy --abort shop", "node2")
+
+    assert (book.served(), book.last_change()["has_migration"]) == (before, False)
+
+
+def test_without_a_copy_a_failed_migration_stays_in_maintenance_until_a_person_decides(lab):
+    """farmd does not run this application's database."""
+    outside = Guestbook(lab, "outside", None)
+
+    def deploy(mark, migrate):
+        outside.must(f"echo {mark} >mark; cat >farm-app.toml <<'END'{OUTSIDE.format(migrate=migrate)}END")
+        return outside.steps_of("deploy . --yes")
+
+    assert deploy("one", "true")[0] is None
+    error, steps = deploy("two", "true")
+    assert (error, "suspend" in steps, outside.get("/mark")) == (None, True, "two\n")
+
+    assert deploy("three", "false")[0] == "migration-failed"
+    assert (outside.get("/mark"), 503 in outside.statuses) == (None, True)
+    outside.must("farmctl deploy --abort outside")
+    assert outside.get("/mark") == "two\n"
+
+    rollback = "rollback release outside --yes"
+    assert outside.steps_of(rollback)[0] == "risk-not-accepted"
+    assert (outside.steps_of(f"{rollback} --accept schema-stays")[0], outside.get("/mark")) == (None, "one\n")
+    outside.must("farmctl module remove outside --yes")
 
 
 def test_additions_that_stay_after_a_failure_are_named(lab):
@@ -192,10 +269,7 @@ def test_after_a_power_cut_code_and_schema_match(lab, step, node):
     wait_healthy(lab, NODES)
     book.write(renames=True)
     with book.visitors() as writes:
-        book.must("systemd-run --quiet --collect --same-dir farmctl deploy . --yes")
-        until_s = time.monotonic() + 180
-        while step not in [one["step"] for one in lab.api("node1").status().data["operations"]]:
-            assert time.monotonic() < until_s
+        deploy_until(book, step)
         lose_power(lab, node)
         other = "node2" if node == "node1" else "node1"
         Farm(lab).wait("the maintenance ends", lambda: not Farm(lab).status(other)["operations"], seconds=300)

@@ -27,6 +27,7 @@ from farmd.modules.databases.job import MigrationAction
 
 APP = AppConfig("shop", ("shop.example",), "true")
 FIRST = DataLineage("old", {"first": "before_270101000000"})
+CLUSTER = SimpleNamespace(client=lambda: SimpleNamespace(modules=lambda: SimpleNamespace(node="node1")))
 
 
 class LeaderDied(BaseException):
@@ -108,6 +109,7 @@ class Nodes:
             "StagedRelease": self.stage,
             "sync": lambda *_, **__: self.effect({"lone_commit": None}),
             "maintenance": SimpleNamespace(
+                EXPECTED_S=0,
                 suspend=lambda *_: self.effect({"is_suspended": True}),
                 resume=lambda *_: self.effect({"is_suspended": False}),
             ),
@@ -121,7 +123,7 @@ def answer(value):
     return value
 
 
-def kind_for(release):
+def kind_for(release, check_stopped=lambda _: None):
     def saver(run):
         def save(state):
             run.state.maintenance = state
@@ -135,7 +137,8 @@ def kind_for(release):
 
     def steps(run):
         try:
-            yield from migration.switch_in_maintenance(run.cluster, APP, release, Outlook({"node1": "/b"}), saver(run))
+            outlook = Outlook({"node1": "/b"})
+            yield from migration.switch_in_maintenance(run.cluster, APP, release, outlook, saver(run), check_stopped)
         except FarmError:
             yield from undo(run)
             raise
@@ -146,16 +149,15 @@ def kind_for(release):
 @pytest.mark.parametrize("fault", [LeaderDied, FarmError])
 @pytest.mark.parametrize("release", [ReleaseOrder(), ReleaseOrder("rollback", version=1)], ids=["deploy", "rollback"])
 def test_code_and_data_match_and_no_write_is_lost(monkeypatch, release, fault):
-    cluster = SimpleNamespace(client=lambda: SimpleNamespace(modules=lambda: SimpleNamespace(node="node1")))
     endings = set()
     for fault_at in itertools.count():
         nodes = Nodes(fault_at, fault)
         nodes.install(monkeypatch)
         try:
-            list(conduct(kind_for(release), nodes.record, cluster, nodes.store))
+            list(conduct(kind_for(release), nodes.record, CLUSTER, nodes.store))
         except LeaderDied:
             nodes.is_dead = False
-            list(conduct(kind_for(release), replace(nodes.record, run=2, cut_offs=1), cluster, nodes.store))
+            list(conduct(kind_for(release), replace(nodes.record, run=2, cut_offs=1), CLUSTER, nodes.store))
 
         assert nodes.record.phase in (OperationPhase.DONE, OperationPhase.FAILED), fault_at
         assert (nodes.is_suspended, nodes.lone_commit, nodes.data[0]) == (False, None, nodes.code), fault_at
@@ -166,6 +168,21 @@ def test_code_and_data_match_and_no_write_is_lost(monkeypatch, release, fault):
             break
 
     assert (len(endings), fault_at > 10) == (2, True)
+
+
+def test_a_node_that_has_missed_the_suspension_leaves_the_data_untouched(monkeypatch):
+    nodes = Nodes(None, None)
+    nodes.install(monkeypatch)
+    before = (nodes.code, nodes.data, dict(nodes.copies))
+
+    def refuse(_):
+        assert nodes.is_suspended
+        raise TASK_FAILED.error(cause="a node is cut off")
+
+    list(conduct(kind_for(ReleaseOrder(), refuse), nodes.record, CLUSTER, nodes.store))
+
+    assert (nodes.record.phase, nodes.is_suspended) == (OperationPhase.FAILED, False)
+    assert (nodes.code, nodes.data, nodes.copies) == before
 
 
 def test_without_a_copy_the_old_release_starts_only_on_a_persons_order(monkeypatch):

@@ -7,7 +7,7 @@ from farmd.base.findings.finding import error, refusal
 MAINTENANCE_OVERRUN = error(
     "maintenance-overrun",
     "the maintenance of {module} for {what} lasts longer than expected, so visitors and jobs wait",
-    "See what it waits for with `farmctl deploy --attach`, or take it back with `farmctl deploy --abort`",
+    "Add `--attach` to its command to see what it waits for, as in `farmctl deploy --attach`. `--abort` takes it back",
     runbook="maintenance",
 )
 NOT_A_SITE = refusal(

@@ -31,6 +31,7 @@ from farmd.control.operations.apps import data, maintenance
 from farmd.control.operations.apps.migration import (
     Migrating,
     dropped_writes,
+    only_node,
     settle,
     switch_in_maintenance,
     unstopped_workers,
@@ -49,12 +50,13 @@ from farmd.control.operations.apps.rehearsal import Outlook, build_release, exam
 from farmd.control.operations.clients import Clients
 from farmd.control.operations.deploying.archive import remove_unpacked, unpack
 from farmd.control.operations.deploying.deploy import KIND as RELEASE_KIND
-from farmd.control.operations.deploying.deploy import release_plan, run_release_order
+from farmd.control.operations.deploying.deploy import OnlyNode, release_plan, run_release_order
 from farmd.control.operations.deploying.sync import sync
 from farmd.control.operations.module_changes.module_change import nodes_of
 from farmd.control.operations.planning import is_busy, member_status, serving_nodes
 from farmd.control.operations.progress import Progress, Steps, run, uninterrupted, wait
 from farmd.control.operations.runner import OperationKind, Run
+from farmd.model.cluster.nodes import SILENT
 from farmd.model.migrations import MigrationWay
 from farmd.model.plans import ChangePlan, Consent, Needs, PlanStep, Risk
 from farmd.model.rolling import APP_CHECK_S, START_S, ReleaseOrder
@@ -121,8 +123,7 @@ def _deploy(deployment: AppRun) -> Steps[None]:
             if outlook.builds:  # Other changes may have come in between.
                 plan = plan_release(cluster, text, vip=order.vip, databases=provisions.databases, pair=provisions.pair)
             if outlook.needs_maintenance:
-                live = parse_app(release_file(cluster, order.name) or text)
-                _require_accepted(deployment, unstopped_workers(live, nodes_of(cluster)))
+                _check_stopped(deployment, {node["name"] for node in nodes_of(cluster) if node["state"] not in SILENT})
         check_on_nodes(cluster, plan)
         changed = {**plan.before_files, **plan.after_files}
         deployment.state.former = {module: plan.modules.get(module, "") for module in changed}
@@ -194,6 +195,14 @@ def _require_accepted(deployment: AppRun, risk: Risk | None) -> None:
         require_consent(ChangePlan(deployment.record.what, (), (risk,)), Consent(accept=accept))
 
 
+def _check_stopped(deployment: AppRun, reached: set[str]) -> None:
+    """Raise Refused if workers of the live release may go on where they are not `reached`, unless that is accepted."""
+    cluster = deployment.cluster
+    away = [node["name"] for node in nodes_of(cluster) if node["name"] not in reached]
+    if away and (text := release_file(cluster, deployment.order.name)):
+        _require_accepted(deployment, unstopped_workers(parse_app(text), away))
+
+
 def _inherit_maintenance(deployment: AppRun) -> Steps[None]:
     """Take over the maintenance that a stopped deployment has left, and end it if its data can go back."""
     deployment.state.maintenance = from_json(AppState, deployment.record.inherited).maintenance
@@ -241,9 +250,8 @@ def _plan(cluster: Clients, order: AppOrder) -> ChangePlan:
         what = "The proxies hold the requests. All nodes stop, get the release and its data, and start"
         steps, risks = [PlanStep("maintenance", what)], [*provisions.plan.risks, risk]
     elif needs.data and not provisions.data_mirror:
-        risks.append(
-            Risk("interrupted", f"{order.name} runs on one node, so it is down while it restarts", Needs.NOTHING)
-        )
+        text = f"{order.name} runs on one node, so its visitors wait while it restarts"
+        risks.append(Risk("interrupted", text, Needs.NOTHING))
     return ChangePlan(plan.what, (review, *provisions.plan.steps, *steps), tuple(risks))
 
 
@@ -319,10 +327,14 @@ def _release(deployment: AppRun, order: AppOrder, plan: AppPlan, outlook: Outloo
         path = str(layout.folder(order.name))
         yield Progress("folder", f"making the user {layout.user(order.name)} and {path} on all nodes")
         yield from clear_folder(cluster, order.name, path)
+    save = partial(_save_maintenance, deployment)
     if outlook.needs_maintenance:
-        save = partial(_save_maintenance, deployment)
-        return (yield from without_last(switch_in_maintenance(cluster, app, order.release, outlook, save)))
-    primary = (yield from data.await_primary(cluster, app.name)) if app.data else ""
+        switch = switch_in_maintenance(cluster, app, order.release, outlook, save, partial(_check_stopped, deployment))
+        return (yield from without_last(switch))
+    primary = None
+    if app.data:
+        node = yield from data.await_primary(cluster, app.name)
+        primary = only_node(cluster, app.name, node, order.release, save) if plan.has_release else OnlyNode(node)
     last = yield from without_last(
         run_release_order(cluster, order.release, primary=primary, is_migration_empty=outlook.is_migration_empty)
     )

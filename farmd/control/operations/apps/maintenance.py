@@ -8,14 +8,19 @@ node, and any node can go on.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from math import inf
 
+from farmd.base.errors import FarmError
 from farmd.base.findings.catalogue.maintenance import CANNOT_HOLD, SUSPENSION_FAILED
 from farmd.control.operations import clock
+from farmd.control.operations.apps.modules import living_nodes
 from farmd.control.operations.clients import Clients
 from farmd.control.operations.progress import Polls, Progress, Steps, is_unreached, retry, wait
 from farmd.model.maintenance import MaintenancePhase, NodeMaintenanceData, SuspensionData
 
+EXPECTED_S = 300.0
+"""What a maintenance may take besides a start and a migration. After that it has overrun."""
 _ANSWER_S = 60.0
 """A node's farmd restarts within this time, or the node has fallen silent."""
 _REQUESTS_S = 10.0
@@ -25,8 +30,8 @@ _POLL_S = 0.1
 _JOBS_POLL_S = 0.25
 
 
-def suspend(cluster: Clients, application: str, what: str, expected_s: float) -> Steps[None]:
-    """Hold the requests of `application`, and return when none of its processes runs on any living node.
+def suspend(cluster: Clients, application: str, what: str, expected_s: float) -> Steps[set[str]]:
+    """Hold the requests of `application`, stop its processes on all living nodes, and return those nodes.
 
     Timers' jobs and single workers finish first, while visitors are still served. `what` names the purpose for people,
     such as "release 12". The maintenance has overrun `expected_s` after the hold has begun.
@@ -34,14 +39,7 @@ def suspend(cluster: Clients, application: str, what: str, expected_s: float) ->
     Safe to repeat. Raises Refused, with nothing changed, if a living node cannot hold requests. After any other error
     the maintenance lasts until `resume`.
     """
-    before = _read(cluster, application)
-    if before["too_old"]:
-        raise CANNOT_HOLD.error(module=application, old=before["too_old"])
-
-    def enter(phase: MaintenancePhase, within_s: float = expected_s) -> None:
-        _write(cluster, application, phase, what, within_s)
-
-    if before["phase"] in (MaintenancePhase.OVER, MaintenancePhase.FINISHING):
+    if _phase_before_hold(cluster, application) in (MaintenancePhase.OVER, MaintenancePhase.FINISHING):
         yield Progress("finish-jobs", f"the jobs of {application} finish")
         yield from _await_nodes(
             cluster,
@@ -49,18 +47,24 @@ def suspend(cluster: Clients, application: str, what: str, expected_s: float) ->
             lambda node: "a job or a worker has not finished" if node["has_jobs"] else "",
             every_s=_JOBS_POLL_S,
             # A job may take hours. That is no overrun as long as this operation lives.
-            renew=lambda: enter(MaintenancePhase.FINISHING, expected_s + _ANSWER_S),
+            renew=lambda: _write(cluster, application, MaintenancePhase.FINISHING, what, expected_s + _ANSWER_S),
         )
-    if before["phase"] != MaintenancePhase.SUSPENDED:
-        yield Progress("hold", f"the proxies hold the requests of {application}")
-        enter(MaintenancePhase.HOLDING)
-        yield from _await_nodes(
-            cluster, application, lambda node: "" if node["holds"] else "its proxy does not hold", within_s=_ANSWER_S
-        )
-        yield from wait(lambda: _is_idle(_read(cluster, application)), _REQUESTS_S, every_s=_POLL_S)
+    yield from hold(cluster, application, what, expected_s)
     yield Progress("suspend", f"{application} stops on all nodes")
-    enter(MaintenancePhase.SUSPENDED)
-    yield from _await_nodes(cluster, application, lambda node: "a process has not ended" if node["runs"] else "")
+    _write(cluster, application, MaintenancePhase.SUSPENDED, what, expected_s)
+    return (yield from _await_nodes(cluster, application, lambda node: "a process runs" if node["runs"] else ""))
+
+
+def hold(cluster: Clients, application: str, what: str, expected_s: float) -> Steps[None]:
+    """Hold the requests of `application`, and let those under way end. Its processes go on. See `suspend`."""
+    if _phase_before_hold(cluster, application) == MaintenancePhase.SUSPENDED:
+        return
+    yield Progress("hold", f"the proxies hold the requests of {application}")
+    _write(cluster, application, MaintenancePhase.HOLDING, what, expected_s)
+    yield from _await_nodes(
+        cluster, application, lambda node: "" if node["holds"] else "its proxy does not hold", within_s=_ANSWER_S
+    )
+    yield from wait(lambda: _is_idle(_read(cluster, application)), _REQUESTS_S, every_s=_POLL_S)
 
 
 def resume(cluster: Clients, application: str, start_s: float) -> Steps[bool]:
@@ -73,8 +77,10 @@ def resume(cluster: Clients, application: str, start_s: float) -> Steps[bool]:
         return True
     is_served = True
     if phase != MaintenancePhase.FINISHING:
+        _start_given_up(cluster, application)
         _write(cluster, application, MaintenancePhase.STARTING, "", start_s + _ANSWER_S)
-        yield Progress("resume", f"{application} starts on all nodes", within_s=start_s + _ANSWER_S)
+        text = f"the held requests go on as soon as {application} serves"
+        yield Progress("resume", text, within_s=start_s + _ANSWER_S)
         is_served = yield from wait(
             lambda: _is_served(_read(cluster, application)), start_s, what=f"{application} to start", every_s=_POLL_S
         )
@@ -85,6 +91,21 @@ def resume(cluster: Clients, application: str, start_s: float) -> Steps[bool]:
 def is_suspended(cluster: Clients, application: str) -> bool:
     """Return whether an operation's maintenance of `application` has begun, and `resume` has not ended it."""
     return _read(cluster, application)["phase"] != MaintenancePhase.OVER
+
+
+def _phase_before_hold(cluster: Clients, application: str) -> str:
+    suspension = _read(cluster, application)
+    if suspension["too_old"]:
+        raise CANNOT_HOLD.error(module=application, old=suspension["too_old"])
+    return suspension["phase"]
+
+
+def _start_given_up(cluster: Clients, application: str) -> None:
+    """Other files or data may mend a module that farmd has given up."""
+    for node in living_nodes(cluster):
+        with suppress(FarmError):
+            if (client := cluster.on(node).client()).module(application).data.get("fails"):
+                client.order_module(application, "start")
 
 
 def _read(cluster: Clients, application: str) -> SuspensionData:
@@ -105,8 +126,8 @@ def _await_nodes(
     within_s: float = inf,
     every_s: float = _POLL_S,
     renew: Callable[[], None] = lambda: None,
-) -> Steps[None]:
-    """Wait until all living nodes know the phase, and `hindrance` returns "" for each. Raises TimedOut.
+) -> Steps[set[str]]:
+    """Wait until all living nodes know the phase, and `hindrance` returns "" for each. Return them, or raise TimedOut.
 
     `renew` is called first, and then every `_RENEW_S`. Without `within_s`, systemd's own timeouts end the wait.
     """
@@ -118,7 +139,7 @@ def _await_nodes(
         suspension = _read(cluster, application)
         causes = suspension["unconfirmed"] | {name: hindrance(node) for name, node in suspension["nodes"].items()}
         if not (cause := "; ".join(f"{name}: {text}" for name, text in causes.items() if text)):
-            return
+            return set(suspension["nodes"])
         if not suspension["unconfirmed"]:
             confirmed_s = clock.now_s()
         elif clock.now_s() - confirmed_s > _ANSWER_S:

@@ -12,10 +12,11 @@ Until 5 no node has switched and no visitor has written, so the copy is the way 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
+from functools import partial
 
 from farmd.base.errors import FarmError
 from farmd.base.findings.catalogue import migrations as findings
@@ -31,11 +32,10 @@ from farmd.control.operations.apps.plan import data_lineage, module_texts
 from farmd.control.operations.apps.rehearsal import Outlook
 from farmd.control.operations.apps.stores import DataStore, migrate_timeout_s, run_job, stores_of
 from farmd.control.operations.clients import Clients
+from farmd.control.operations.deploying.deploy import OnlyNode
 from farmd.control.operations.deploying.release import StagedRelease
 from farmd.control.operations.deploying.sync import sync
 from farmd.control.operations.progress import Polls, Progress, Steps, is_unreached, retry, run, uninterrupted
-from farmd.model.answers import MemberData
-from farmd.model.cluster.nodes import SILENT
 from farmd.model.migrations import BEFORE, UNDONE
 from farmd.model.plans import Needs, Risk
 from farmd.model.rolling import ReleaseOrder
@@ -45,8 +45,6 @@ from farmd.modules.apps.translation import module_values
 from farmd.modules.databases.job import MigrationAction, MigrationJob
 
 _STAMP = "%y%m%d%H%M%S"
-_EXPECTED_S = 300.0
-"""Besides the start, and thrice the time of the rehearsal. After that the maintenance has overrun."""
 _CATCH_UP_S = 1800.0
 _AGAIN_S = 0.5
 
@@ -82,14 +80,13 @@ def dropped_writes(cluster: Clients, name: str, version: int) -> Risk | None:
     return Risk("writes-dropped", f"{text}. The present data are kept aside", Needs.CODE)
 
 
-def unstopped_workers(app: AppConfig, members: Iterable[MemberData]) -> Risk | None:
-    """Return the risk that workers of `app` go on during a maintenance, on those `members` that are away.
+def unstopped_workers(app: AppConfig, away: Sequence[str]) -> Risk | None:
+    """Return the risk that workers of `app` go on during a maintenance, on the nodes that are `away`.
 
     Nothing else of it does any work there: no proxy sends them requests, and timers and single workers need a lease.
     So do all workers of an application with `data`.
     """
     workers = [worker.name for worker in app.workers if worker.instances is Instances.ALL]
-    away = [member["name"] for member in members if member["state"] in SILENT]
     if app.data or not (workers and away):
         return None
     text = f"farmd cannot stop {listed(workers)} on {listed(away)}, so old code might write to the new schema"
@@ -97,12 +94,20 @@ def unstopped_workers(app: AppConfig, members: Iterable[MemberData]) -> Risk | N
 
 
 def switch_in_maintenance(
-    cluster: Clients, app: AppConfig, release: ReleaseOrder, outlook: Outlook, save: SaveProgress
+    cluster: Clients,
+    app: AppConfig,
+    release: ReleaseOrder,
+    outlook: Outlook,
+    save: SaveProgress,
+    check_stopped: Callable[[set[str]], None],
 ) -> Steps[None]:
-    """Deploy `release` of `app` with its migration, or roll back to it with its data. After an error, call `settle`."""
+    """Deploy `release` of `app` with its migration, or roll back to it with its data. After an error, call `settle`.
+
+    `check_stopped` gets the nodes that have confirmed the suspension, and raises if the data must stay untouched.
+    """
     name, modules, is_rollback = app.name, module_texts(cluster), release.action == "rollback"
     stores, present = stores_of(name, modules), data_lineage(cluster, name)
-    stamp = datetime.fromtimestamp(clock.wall_s(), UTC).strftime(_STAMP)
+    stamp = _new_stamp()
     schema = data_lineage(cluster, name, release.version).schema if is_rollback else stamp
     earlier_copy = present.copies.get(schema, "")
     state = Migrating(stamp, release.check_timeout_seconds)
@@ -116,8 +121,8 @@ def switch_in_maintenance(
             return
         yield from _choose_node(cluster, name, stores, outlook.builds)
         save(state)
-        expected_s = _EXPECTED_S + state.start_s + 3 * outlook.seconds
-        yield from maintenance.suspend(cluster, name, "rollback" if is_rollback else "deployment", expected_s)
+        what, expected_s = _purpose(release), maintenance.EXPECTED_S + state.start_s + 3 * outlook.seconds
+        check_stopped((yield from maintenance.suspend(cluster, name, what, expected_s)))
         for store in stores if state.copy else ():
             yield Progress("keep", f"keeping the data as {store.place_of(state.copy)}", values={"copy": state.copy})
             yield from store.on_primary(cluster, MigrationAction.KEEP, state.copy)
@@ -153,6 +158,17 @@ def switch_in_maintenance(
     yield last
 
 
+def only_node(cluster: Clients, name: str, node: str, release: ReleaseOrder, save: SaveProgress) -> OnlyNode:
+    """Return `node`, on which alone the application `name` runs, for a rollout. After an error, call `settle`."""
+    state = Migrating(_new_stamp(), release.check_timeout_seconds)
+
+    def hold() -> Steps[None]:
+        save(state)
+        yield from maintenance.hold(cluster, name, _purpose(release), maintenance.EXPECTED_S + state.start_s)
+
+    return OnlyNode(node, hold, partial(_resume, cluster, name, state, save))
+
+
 def settle(cluster: Clients, name: str, state: Migrating, save: SaveProgress, *, is_ordered: bool) -> Steps[None]:
     """End the maintenance `state` of the application `name`, with the data that fit its published release.
 
@@ -181,6 +197,14 @@ def settle(cluster: Clients, name: str, state: Migrating, save: SaveProgress, *,
     yield from _discard(cluster, stores, [state.copy])
     if state.copy:
         yield Progress("undone", f"{name} has its old release and its data again. No write is lost", kind="remark")
+
+
+def _new_stamp() -> str:
+    return datetime.fromtimestamp(clock.wall_s(), UTC).strftime(_STAMP)
+
+
+def _purpose(release: ReleaseOrder) -> str:
+    return "rollback" if release.action == "rollback" else "deployment"
 
 
 def _choose_node(cluster: Clients, name: str, stores: list[DataStore], builds: Mapping[str, str]) -> Steps[str]:
@@ -227,10 +251,6 @@ def _is_published(cluster: Clients, name: str, stamp: str) -> bool:
 
 
 def _resume(cluster: Clients, name: str, state: Migrating, save: SaveProgress) -> Steps[None]:
-    for node in living_nodes(cluster):
-        with suppress(FarmError):  # Other files or data may mend a module that farmd has given up.
-            if (client := cluster.on(node).client()).module(name).data.get("fails"):
-                client.order_module(name, "start")
     yield from maintenance.resume(cluster, name, state.start_s)
     save(None)
 

@@ -2,7 +2,8 @@
 """The operations that replace one application's SQL databases: by a dump, or by those in a backup of their server.
 
 The new data are loaded beside the present ones while the application serves, so a bad dump changes nothing. Then the
-application stops, the databases change names, and it migrates and starts. If it does not, the names change back.
+application is suspended, the databases change names, and it migrates and starts.
+If it does not, the names change back.
 """
 
 from __future__ import annotations
@@ -21,15 +22,13 @@ from farmd.base.findings.finding import reworded
 from farmd.base.phrases import listed
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.config.app.reader import parse_app
-from farmd.control.operations.apps import stores
-from farmd.control.operations.apps.modules import stop_everywhere
+from farmd.control.operations.apps import maintenance, stores
 from farmd.control.operations.apps.plan import module_texts, release_file
 from farmd.control.operations.clients import Clients
 from farmd.control.operations.databases import logins
 from farmd.control.operations.databases.servers import DatabaseServer, await_primary, on_primary, run_job, server_of
 from farmd.control.operations.module_changes.module_change import nodes_of
 from farmd.control.operations.module_changes.module_condition import condition
-from farmd.control.operations.module_changes.module_remove import StoppedModules, start_again
 from farmd.control.operations.progress import Progress, Steps, done, uninterrupted, wait
 from farmd.control.operations.restore.module import BackupInWords, describe_backup, module_named
 from farmd.control.operations.restore.tasks import NodeRestore, clean_up, job_of, run_task
@@ -40,7 +39,6 @@ from farmd.model.databases import incoming_name
 from farmd.model.plans import ChangePlan, Needs, PlanStep, Risk
 from farmd.model.restore import RestoreTask
 from farmd.model.rolling import START_S
-from farmd.modules.apps import layout
 from farmd.modules.apps.translation import application_of, provided_databases
 from farmd.modules.databases.job import DatabaseAction, DatabaseJob, MigrationAction, MigrationJob
 
@@ -70,7 +68,7 @@ class ReplacingPhase(StrEnum):
 
 
 @dataclass(slots=True)
-class ReplacingState(StoppedModules):
+class ReplacingState:
     """The saved progress."""
 
     phase: ReplacingPhase = ReplacingPhase.LOADING
@@ -78,6 +76,8 @@ class ReplacingState(StoppedModules):
     """The time in the names of the databases that are set aside."""
     fetch: NodeRestore | None = None
     served_on: list[str] = field(default_factory=list)
+    maintenance: bool = False
+    """The application may be suspended. Another node then takes over from a leader that is lost."""
     begun: list[str] = field(default_factory=list)
     """The databases that may have been set aside."""
     set_aside: list[str] = field(default_factory=list)
@@ -101,6 +101,7 @@ class _Databases:
     job: DatabaseJob
     names: tuple[str, ...]
     migrates: bool
+    start_s: float
 
     @classmethod
     def of(cls, cluster: Clients, order: ReplacingOrder) -> _Databases:
@@ -115,7 +116,7 @@ class _Databases:
         server = server_of(name, database, modules)
         job = DatabaseJob(DatabaseAction.CHECK, name, database, server.unit)
         is_whole = not order.dump and order.database in ("", wanted.product)
-        return cls(server, job, wanted.names if is_whole else (chosen,), bool(app.migrate))
+        return cls(server, job, wanted.names if is_whole else (chosen,), bool(app.migrate), app.start_timeout_s)
 
     def on_primary(self, cluster: Clients, action: DatabaseAction, what: str, source: str, target: str) -> Steps[None]:
         yield from on_primary(
@@ -140,7 +141,7 @@ def _plan(cluster: Clients, order: ReplacingOrder) -> ChangePlan:
         raise findings.DUMP_NEEDS_NODE.error(me=cluster.client().status().node)
     steps = [
         PlanStep("load", f"Load {source.name} into {module}, beside {names}. {name} serves meanwhile"),
-        PlanStep("stop", f"{name} stops on all nodes"),
+        PlanStep("stop", f"The proxies hold the requests, and {name} stops on all nodes"),
         PlanStep("exchange", f"Set {names} aside, and put the new data in its place. No other database changes"),
         *[PlanStep("migrate", "Run the live release's `migrate`")] * target.migrates,
         PlanStep("start", f"{name} starts. If it does not, the present data come back"),
@@ -167,7 +168,7 @@ def _replace_data(run: ReplacingRun) -> Steps[None]:
         if state.phase is ReplacingPhase.EXCHANGING:
             yield from _exchange(run, target)
         if state.phase is ReplacingPhase.STARTING:
-            yield from _start(run)
+            yield from _start(run, target)
     except (FarmError, KeyboardInterrupt) as error:
         data = "Nothing has changed" if state.phase is ReplacingPhase.LOADING else "The earlier data are in place again"
         with uninterrupted():
@@ -203,9 +204,7 @@ def _load(run: ReplacingRun, target: _Databases) -> Steps[None]:
         yield from run_job(cluster, node, replace(job, source=name, target=incoming_name(name)), f"load {name}")
     states = _states(cluster, order.application)
     state.served_on = [node for node, data in states.items() if data["serving"]]
-    for module in (order.application, layout.jobs_module(order.application)):
-        state.stopped[module] = [node for node, data in _states(cluster, module).items() if data["wanted"]]
-    state.phase = ReplacingPhase.EXCHANGING
+    state.phase, state.maintenance = ReplacingPhase.EXCHANGING, True
     run.save()
 
 
@@ -223,26 +222,32 @@ def _fetch_backup(run: ReplacingRun, node: str, job: DatabaseJob, module: str) -
 
 def _exchange(run: ReplacingRun, target: _Databases) -> Steps[None]:
     cluster, state = run.cluster, run.state
-    yield from _stop(run)
+    yield from _suspend(run)
     for name in target.names:
         yield Progress("exchange", f"setting {name} aside, and putting the new data in its place")
         state.begun = list(dict.fromkeys((*state.begun, name)))
         run.save()
         yield from _set_aside(run, target, name, state.aside(name))
         yield from target.move(cluster, incoming_name(name), name)
-    if target.migrates and (nodes := state.served_on or state.stopped[run.order.application]):
-        yield Progress("migrate", f"{nodes[0]}: running migrate", nodes[0])
+    if target.migrates and (nodes := _states(cluster, run.order.application)):
+        node = max(nodes, key=state.served_on.__contains__)
+        yield Progress("migrate", f"{node}: running migrate", node)
         within_s = stores.migrate_timeout_s(module_texts(cluster)[application := run.order.application])
         job = MigrationJob(MigrationAction.MIGRATE, application, within_s=within_s)
-        yield from stores.run_job(cluster, nodes[0], job, "run migrate")
+        yield from stores.run_job(cluster, node, job, "run migrate")
     state.phase, state.has_started = ReplacingPhase.STARTING, True
     run.save()
 
 
-def _stop(run: ReplacingRun) -> Steps[None]:
-    for module, nodes in run.state.stopped.items():
-        if nodes:
-            yield from stop_everywhere(run.cluster, module)
+def _suspend(run: ReplacingRun) -> Steps[None]:
+    name = run.order.application
+    expected_s = maintenance.EXPECTED_S + stores.migrate_timeout_s(module_texts(run.cluster)[name])
+    yield from maintenance.suspend(run.cluster, name, "import" if run.order.dump else "restore", expected_s)
+
+
+def _resume(run: ReplacingRun, target: _Databases) -> Steps[bool]:
+    """Nobody waits for an application that has not served before."""
+    return maintenance.resume(run.cluster, run.order.application, target.start_s if run.state.served_on else 0)
 
 
 def _set_aside(run: ReplacingRun, target: _Databases, name: str, aside: str) -> Steps[None]:
@@ -252,12 +257,12 @@ def _set_aside(run: ReplacingRun, target: _Databases, name: str, aside: str) -> 
         run.save()
 
 
-def _start(run: ReplacingRun) -> Steps[None]:
+def _start(run: ReplacingRun, target: _Databases) -> Steps[None]:
     """Start the application where it ran. Raises FarmError if it has served before, and now does nowhere."""
     name, state = run.order.application, run.state
-    yield from start_again(run.cluster, StoppedModules(dict(state.stopped)))
+    checks_s = START_S if (yield from _resume(run, target)) else 0
     if state.served_on and not (
-        yield from wait(partial(_serves, run.cluster, name), 2 * START_S, what=f"{name} to serve")
+        yield from wait(partial(_serves, run.cluster, name), checks_s, what=f"{name} to serve")
     ):
         cause = next(map(condition, _states(run.cluster, name, state.served_on).values()), "no node answers")
         raise findings.NEW_DATA_DO_NOT_WORK.error(application=name, cause=cause)
@@ -272,7 +277,7 @@ def _undo(run: ReplacingRun) -> Steps[None]:
         state.phase = ReplacingPhase.UNDOING
         run.save()
         if state.begun:
-            yield from _stop(run)
+            yield from _suspend(run)
         for name in list(state.begun):
             yield Progress("undo", f"bringing the earlier data of {name} back")
             yield from _set_aside(run, target, name, state.aside(name))
@@ -283,7 +288,7 @@ def _undo(run: ReplacingRun) -> Steps[None]:
             state.begun.remove(name)
             run.save()
             yield from target.drop(run.cluster, state.aside(name))
-        yield from start_again(run.cluster, state)
+        yield from _resume(run, target)
     yield from _clean_up(run, target)
 
 

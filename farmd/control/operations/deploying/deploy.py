@@ -7,9 +7,9 @@ Each node is checked before it has clients again, and a failure undoes it all.
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -46,6 +46,15 @@ _ACCEPTED = {
     "stale": "It may replace a newer version",
     "unhealthy": "It is kept even if it breaks a check",
 }
+
+
+@dataclass(frozen=True, slots=True)
+class OnlyNode:
+    """The node that has an application's data. No other can take its visitors, so they wait while it switches."""
+
+    name: str
+    hold_requests: Callable[[], Iterable[Progress]] = tuple
+    pass_requests: Callable[[], Iterable[Progress]] = tuple
 
 
 def find_target(cluster: Clients, source: str, target: str | None) -> str:
@@ -159,7 +168,7 @@ def run_release_order(
     *,
     is_first: bool = False,
     is_exact: bool = False,
-    primary: str = "",
+    primary: OnlyNode | None = None,
     is_migration_empty: bool = False,
 ) -> Steps[None]:
     """Deploy, publish or roll back shared paths node by node, as `order` says. A failure undoes it on all nodes.
@@ -213,9 +222,9 @@ class _Rollout:
     """Switches the nodes to a release that all have staged."""
 
     def __init__(
-        self, roll: Roll, release: StagedRelease, order: ReleaseOrder, *, is_first: bool, primary: str = ""
+        self, roll: Roll, release: StagedRelease, order: ReleaseOrder, *, is_first: bool, primary: OnlyNode | None
     ) -> None:
-        self._primary = primary
+        self._primary = primary or OnlyNode("")
         self._is_first = is_first
         self._roll = roll
         self._leases = roll.leases
@@ -236,7 +245,7 @@ class _Rollout:
         nodes = [node for node in self._roll.nodes if node in self._release.nodes]
         if self._order.action == "publish":  # The edit is on its disk already, where any reload would load it.
             nodes.sort(key=lambda node: node == self._leases.me)
-        nodes.sort(key=lambda node: node != self._primary)  # The first node migrates, which needs the data.
+        nodes.sort(key=lambda node: node != self._primary.name)  # The first node migrates, which needs the data.
         if self._needs_canary:
             serving = [node for node in nodes if well_served(self._leases.held[node])]
             if len(serving) < 2:
@@ -263,6 +272,8 @@ class _Rollout:
 
     def _switch_node(self, node: str) -> Steps[None]:
         """Drain `node`, switch it to the release, check it, run the canary if one is due, and undrain it."""
+        if node == self._primary.name:
+            yield from self._primary.hold_requests()
         self._draining = node
         yield from self._roll.take_out(
             node, is_proven=self._is_proven, cuts=self._release.is_loaded or not self._is_proven
@@ -278,8 +289,17 @@ class _Rollout:
         if self._needs_canary:
             yield from self._run_canary(node)
             self._needs_canary = False
-        yield from self._roll.give_back(node)
+        yield from self._give_back(node)
         self._is_proven |= bool(checks and well_served(self._leases.state(node)))
+
+    def _give_back(self, node: str) -> Steps[None]:
+        yield from self._roll.give_back(node)
+        if node == self._primary.name:
+            yield from self._primary.pass_requests()
+
+    def _await_reload(self) -> None:
+        if not all(map(layout.application_at, self._release.paths)):  # An application's switch has awaited its start.
+            clock.sleep(_RELOAD_S)
 
     def _check(self, node: str) -> Steps[int]:
         """Check `node` after its switch to the release, and return how many checks have passed. Raises FarmError.
@@ -289,7 +309,7 @@ class _Rollout:
         """
         failed_before = self._release.failing.get(node, set())
         yield from self._roll.start_given_up(node, (module for module, _ in failed_before))
-        clock.sleep(_RELOAD_S)
+        self._await_reload()
         if "unhealthy" in (self._order.accept or ()) and self._order.action != "deploy":
             with suppress(FarmError):
                 return (yield from self._roll.check(node))
@@ -297,7 +317,7 @@ class _Rollout:
         excused = () if self._order.action == "deploy" else failed_before
         if checks := (yield from self._roll.check(node, excused=excused)):
             yield Progress("checked", f"{node}: has passed {counted(checks, 'check')}", node, {"count": checks})
-        elif not (self._primary or any(map(stacks.stack_at, self._release.paths))):  # A standby has no checks.
+        elif not (self._primary.name or any(map(stacks.stack_at, self._release.paths))):  # A standby has no checks.
             yield Progress("unchecked", f"no check on {node} has passed with the release", node, kind="warning")
         return checks
 
@@ -349,13 +369,15 @@ class _Rollout:
                 yield from self._roll.give_back(self._draining)
         for node in reversed(self._switched):
             try:
+                if node == self._primary.name:
+                    yield from self._primary.hold_requests()
                 if node != self._out:
                     yield from self._roll.take_out(node, is_proven=True, cuts=self._release.is_loaded)
                 if (yield from self._revert(node)):
-                    clock.sleep(_RELOAD_S)
+                    self._await_reload()
                     if not self._is_first:
                         yield from self._roll.recover(node, self._release.failing.get(node, ()))
-                    yield from self._roll.give_back(node)
+                    yield from self._give_back(node)
             except NodeGone:
                 continue  # It reverts by itself.
             except FarmError as error:
