@@ -14,7 +14,6 @@ from math import inf
 from farmd.base.errors import FarmError
 from farmd.base.findings.catalogue.maintenance import CANNOT_HOLD, SUSPENSION_FAILED
 from farmd.control.operations import clock
-from farmd.control.operations.apps.modules import living_nodes
 from farmd.control.operations.clients import Clients
 from farmd.control.operations.progress import Polls, Progress, Steps, is_unreached, retry, wait
 from farmd.model.maintenance import MaintenancePhase, NodeMaintenanceData, SuspensionData
@@ -102,7 +101,7 @@ def _phase_before_hold(cluster: Clients, application: str) -> str:
 
 def _start_given_up(cluster: Clients, application: str) -> None:
     """Other files or data may mend a module that farmd has given up."""
-    for node in living_nodes(cluster):
+    for node in _read(cluster, application)["nodes"]:
         with suppress(FarmError):
             if (client := cluster.on(node).client()).module(application).data.get("fails"):
                 client.order_module(application, "start")

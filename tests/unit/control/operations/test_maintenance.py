@@ -7,7 +7,7 @@ import pytest
 
 from farmd.base.findings.catalogue.maintenance import CANNOT_HOLD, SUSPENSION_FAILED
 from farmd.control.operations import clock
-from farmd.control.operations.apps.maintenance import is_suspended, resume, suspend
+from farmd.control.operations.apps.maintenance import hold, is_suspended, resume, suspend
 from farmd.control.operations.progress import run
 from tests.raising import raises_kind
 
@@ -18,12 +18,22 @@ class FakeCluster:
     def __init__(self):
         self.now_s, self.job_ends_s, self.phases = 0.0, 0.0, [("over", 0.0)]
         self.unconfirmed, self.too_old, self.routes_to = {}, [], ["node1"]
+        self.fails, self.orders = False, []
 
     def sleep(self, seconds):
         self.now_s += seconds
 
     def client(self):
         return self
+
+    def on(self, node):
+        return self
+
+    def module(self, application):
+        return SimpleNamespace(data={"fails": self.fails})
+
+    def order_module(self, application, verb):
+        self.orders.append((verb, self.phases[-1][0]))
 
     def set_suspension(self, application, phase, what, expected_s):
         self.phases.append((phase, self.now_s))
@@ -52,6 +62,20 @@ def test_requests_are_held_only_after_a_long_job_and_a_repeat_lets_none_through(
     cluster.phases.append(("starting", 300))
     run(suspend(cluster, "shop", "release 2", 30))
     assert [phase for phase, _ in cluster.phases[-3:]] == ["starting", "holding", "suspended"]
+
+
+def test_a_hold_alone_waits_for_no_job_and_stops_nothing(cluster):
+    cluster.job_ends_s = 300
+    run(hold(cluster, "shop", "release 2", 30))
+    assert run(resume(cluster, "shop", 20))
+    assert cluster.phases[1:] == [("holding", 0), ("starting", 0), ("over", 0)]
+
+
+def test_a_module_that_was_given_up_starts_again_on_each_suspended_node(cluster):
+    cluster.fails = True
+    assert run(suspend(cluster, "shop", "release 2", 30)) == {"node1", "node2"}
+    assert run(resume(cluster, "shop", 20))
+    assert cluster.orders == [("start", "suspended")] * 2
 
 
 def test_an_old_node_refuses_the_suspension_before_any_change(cluster):
