@@ -39,6 +39,7 @@ _MOST_LEVELS = 100
 _DATABASE_FILES = ("PG_VERSION", "ibdata1", "aria_log_control", "WiredTiger.wt", "dump.rdb", "appendonly.aof")
 SQLITE_SUFFIXES = (".db", ".db3", ".sqlite", ".sqlite3")
 _SQLITE_HEADER = b"SQLite format 3\0"
+_SMALLEST_PAGE_BYTES = 512
 _DEEPEST = 2
 _MOST_ENTRIES = 20_000
 
@@ -106,6 +107,11 @@ def find_database(folder: Path) -> str:
 def _is_sqlite(entry: os.DirEntry[str]) -> bool:
     is_named_so = entry.name.endswith(SQLITE_SUFFIXES)
     return is_named_so and entry.is_file(follow_symlinks=False) and has_sqlite_header(Path(entry.path))
+
+
+def may_be_database(name: str, status: os.stat_result) -> bool:
+    """Return whether the file at the path `name` is worth opening. One of SQLite consists of whole pages."""
+    return status.st_size % _SMALLEST_PAGE_BYTES == 0 or os.path.basename(name) in _DATABASE_FILES
 
 
 def is_database(file: Path) -> bool:

@@ -7,6 +7,7 @@ A *place* is a path relative to the release, such as `tmp/pids`, or to the home,
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from itertools import accumulate
 from pathlib import Path
 
 from farmd.base.files.upload_names import SQLITE_SUFFIXES
@@ -52,7 +53,7 @@ _UPLOADS = {"uploads", "upload", "media"}
 
 def is_in(place: str, folders: Iterable[str]) -> bool:
     """Return whether `place` is one of `folders`, or lies below one."""
-    return any(place == folder or place.startswith(f"{folder}/") for folder in folders)
+    return not set(accumulate(place.split("/"), "{}/{}".format)).isdisjoint(folders)
 
 
 def is_of_tools(place: str) -> bool:

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Protocol
 
 from farmd.base.errors import NotFound
-from farmd.base.files.upload_names import has_sqlite_header
+from farmd.base.files.upload_names import has_sqlite_header, may_be_database
 from farmd.base.findings.catalogue.application_data import DATA_HAVE_MOVED
 from farmd.base.findings.catalogue.migrations import NO_ROOM_FOR_COPY
 from farmd.base.findings.catalogue.provisions import DATABASE_REFUSES, NO_SUCH_DATABASE
@@ -24,7 +24,6 @@ from farmd.modules.apps.data_links import is_mounted_writable
 from farmd.modules.databases.sql_server import SqlServer
 
 _SPARE_BYTES = 64 << 20
-_SMALLEST_PAGE_BYTES = 512
 
 
 class DataCopies(Protocol):
@@ -131,8 +130,7 @@ def sqlite_files(top: Path, data: str) -> list[str]:
 
 
 def _is_sqlite(path: Path) -> bool:
-    # A database consists of whole pages, so hardly any upload has to be opened.
-    return path.is_file() and path.stat().st_size % _SMALLEST_PAGE_BYTES == 0 and has_sqlite_header(path)
+    return path.is_file() and may_be_database(path.name, path.stat()) and has_sqlite_header(path)
 
 
 def _copy_sqlite(source: Path, target: Path) -> None:

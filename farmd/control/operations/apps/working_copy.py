@@ -52,7 +52,7 @@ def _copy_tree(source: Path, target: Path, skipped: Collection[str], data: Colle
     def is_copied(place: Path) -> bool:
         if any(overlap(place, Path(name)) for name in data):
             return True
-        return not any(str(above) in skipped for above in (place, *place.parents))
+        return not is_in(str(place), skipped)
 
     def fail(error: OSError) -> None:
         """Raise the error of a folder that cannot be read, which `fwalk` would skip."""

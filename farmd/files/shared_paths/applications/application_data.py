@@ -17,7 +17,7 @@ from pathlib import Path
 
 from farmd.base.errors import ConfigError
 from farmd.base.files.durable import replace_file
-from farmd.base.files.upload_names import find_database, is_database
+from farmd.base.files.upload_names import find_database, is_database, may_be_database
 from farmd.config.app.reader import parse_app
 from farmd.config.app.values import APP_FILE, HOME, AppConfig
 from farmd.config.text_file import MAX_BYTES, decode
@@ -119,7 +119,10 @@ class NodeLocalData:
         """Return the first database files outside the uploads. The release's own count once they were written."""
         names: set[str] = set()
         for top in self._tops(with_changes=True):
-            names.update(filter(self._is_database, islice(self._files_in(top, ()), _MOST_FILES)))
+            files = islice(self._files_in(top, ()), _MOST_FILES)
+            names.update(
+                place for place, status in files if may_be_database(place, status) and self._is_database(place)
+            )
         return [readable(name) for name in sorted(names)[:_MOST_NAMES]]
 
     def files(self) -> Iterator[str]:
@@ -153,27 +156,25 @@ class NodeLocalData:
             tops += [f"{HOME}/{name}" for name in os.listdir(places.path_of(HOME, self._folder))]
         return tops
 
-    def _files_in(self, top: str, skipped: Collection[str]) -> Iterator[str]:
+    def _files_in(self, top: str, skipped: Collection[str]) -> Iterator[tuple[str, os.stat_result]]:
         """Yield the plain files at and below `top`, except those of tools and in the folders `skipped`."""
-        left = [top]
+        left = [(top, str(places.path_of(top, self._folder)))]
         while left:
-            place = left.pop()
+            place, path = left.pop()
             if places.is_of_tools(place) or places.is_in(place, skipped):
                 continue
             if trees.is_excluded(self._live.patterns, place):
                 continue
-            path = places.path_of(place, self._folder)
             with suppress(OSError):  # The application goes on writing, and may nest folders without limit.
-                mode = path.lstat().st_mode
-                if stat.S_ISREG(mode):
-                    yield place
-                elif stat.S_ISDIR(mode) and "pyvenv.cfg" not in (names := os.listdir(path)):
-                    left += [f"{place}/{name}" for name in names]
+                status = os.lstat(path)
+                if stat.S_ISREG(status.st_mode):
+                    yield place, status
+                elif stat.S_ISDIR(status.st_mode) and "pyvenv.cfg" not in (names := os.listdir(path)):
+                    left += [(f"{place}/{name}", f"{path}/{name}") for name in names]
 
     def _strays_in(self, top: str, declared: Collection[str]) -> Iterator[str]:
-        for place in self._files_in(top, (*declared, *self._app.uploads, *self._app.disposable, *places.USUAL)):
-            if (status := trees.lstat_or_none(places.path_of(place, self._folder).parent, Path(place).name)) is None:
-                continue
+        skipped = (*declared, *self._app.uploads, *self._app.disposable, *places.USUAL)
+        for place, status in self._files_in(top, skipped):
             is_recorded = place in self._recorded or places.folder_of(place) in self._recorded
             is_new = self._is_prepared and status.st_mtime_ns > self._built_ns
             if is_recorded or is_new or self._seems_written_earlier(place, status):
