@@ -11,7 +11,7 @@ from tests.servers.applications import sh
 from tests.servers.database import NODES, lose_power
 from tests.support.apps.cluster import wait_all_serve
 from tests.support.apps.django_page import PASSWORD, formed_cluster, set_up_site
-from tests.support.apps.ledger import Ledger
+from tests.support.apps.ledger import AFTER_HOLD, Ledger
 from tests.support.apps.projects import SHOP
 from tests.support.reference_site import failed
 from tests.support.servers.bare import bare_servers
@@ -65,7 +65,7 @@ class Migration(migrations.Migration):
         writes.wait_for_more()
 
     assert (done.returncode, "removes the table orders_order" in done.stdout) == (0, True), done.stderr
-    assert shop.statuses <= {200, 503}  # On a busy machine, a hold may end in the maintenance page.
+    assert shop.statuses <= {200, AFTER_HOLD}
     assert set(writes.acknowledged) <= shop.numbers()
 
 

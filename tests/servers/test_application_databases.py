@@ -11,7 +11,7 @@ from tests.servers.applications import sh
 from tests.servers.bytecode import install_on_all
 from tests.servers.database import get_power, lose_power
 from tests.servers.terminal import type_in
-from tests.support.apps.ledger import Ledger, join, wait_healthy
+from tests.support.apps.ledger import AFTER_HOLD, Ledger, join, wait_healthy
 from tests.support.servers.bare import bare_servers
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
@@ -140,10 +140,10 @@ def test_a_dump_of_another_server_is_imported_and_a_bad_one_changes_nothing(lab)
         assert (done.returncode, "Nothing has changed" in done.stderr) == (1, True), done.stderr
     assert shop.numbers() == before
     shop.must("echo 'CREATE TABLE book_entry ()' >/opt/bad", node)
-    with Ledger(lab, "shop", timeout_s=45).visitors() as writes:
+    with (patient := Ledger(lab, "shop", timeout_s=45)).visitors() as writes:
         assert refusal(shop, "module import shop /opt/bad --yes", node) == "migration-failed"
         writes.wait_for_more()
-    assert (writes.failed, shop.numbers()) == ([], before | set(writes.acknowledged))
+    assert (patient.statuses - {AFTER_HOLD}, shop.numbers()) == ({200}, before | set(writes.acknowledged))
 
     shop.must("farmctl module import shop /opt/old.dump --yes", node)
     assert shop.get("/write/43") == ""

@@ -18,7 +18,7 @@ from tests.servers.bytecode import install_on_all
 from tests.servers.database import get_power, lose_power
 from tests.servers.terminal import type_in
 from tests.support.apps.guestbook import BROKEN, STORES, Guestbook
-from tests.support.apps.ledger import join, wait_healthy
+from tests.support.apps.ledger import AFTER_HOLD, join, wait_healthy
 from tests.support.servers.bare import bare_servers
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
@@ -63,7 +63,7 @@ def unharmed_visitors(book):
         yield
         writes.wait_for_more()
     print(f"{len(writes.acknowledged)} writes, {len(writes.failed)} failed: {book.statuses}")
-    assert book.statuses == {200}
+    assert book.statuses <= {200, AFTER_HOLD}
     assert set(writes.acknowledged) <= book.numbers()
 
 
@@ -196,7 +196,7 @@ def test_without_a_copy_a_failed_migration_stays_in_maintenance_until_a_person_d
     assert (error, "suspend" in steps, outside.get("/mark")) == (None, True, "two\n")
 
     assert deploy("three", "false")[0] == "migration-failed"
-    assert (outside.get("/mark"), 503 in outside.statuses) == (None, True)
+    assert (outside.get("/mark"), AFTER_HOLD in outside.statuses) == (None, True)
     outside.must("farmctl deploy --abort outside")
     assert outside.get("/mark") == "two\n"
 

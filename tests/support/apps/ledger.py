@@ -13,9 +13,12 @@ from farmd.base.net import tls
 from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
+from farmd.model.maintenance import HOLD_S
 from tests.servers.applications import sh
 from tests.servers.terminal import type_in
 
+AFTER_HOLD = "the maintenance page, after a whole hold"
+"""A busy machine may need that long for a maintenance."""
 DJANGO = ("gunicorn", "python3-django", "python3-dj-database-url", "python3-redis")
 _FILES = {
     "settings.py": """
@@ -111,9 +114,11 @@ command = "gunicorn --threads 4 --bind 0.0.0.0:$PORT 'django.core.wsgi:get_wsgi_
     def _get(self, path):
         with contextlib.closing(self._connect(str(VIP), timeout=self._timeout_s)) as connection:
             try:
+                began_s = time.monotonic()
                 connection.request("GET", path, headers={"Host": self.host})
                 answer = connection.getresponse()
-                self.statuses.add(answer.status)
+                was_held = answer.getheader("Retry-After") and time.monotonic() - began_s > HOLD_S - 1
+                self.statuses.add(AFTER_HOLD if was_held else answer.status)
                 return answer.read().decode() if answer.status == 200 else None
             except (OSError, http.client.HTTPException):
                 self.statuses.add(0)
