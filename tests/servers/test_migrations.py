@@ -154,6 +154,7 @@ def test_a_rollback_across_it_needs_consent_and_keeps_the_replaced_data(lab, sto
     assert book.steps_of(rollback)[0] == "risk-not-accepted"
     assert book.steps_of(f"{rollback} --accept writes-dropped")[0] is None
     assert (book.served(), book.numbers()) == (before, earlier)
+    assert book.last_change()["what"].endswith("with its data")
 
     assert book.steps_of(f"{rollback} --accept writes-dropped")[0] is None
     assert (book.served(), book.numbers()) == ([book.column], earlier | {7})

@@ -260,7 +260,8 @@ class Publication:
         with node.failing(tree.path):
             changes = manifest.changes_since(tree.store.manifest(record, record.version))
         self._all.report("rewinding", path=tree.path, version=goal.number)
-        needs_other_data = (goal.data or DataLineage()).schema != (record.version.data or DataLineage()).schema
+        schema, present = (goal.data or DataLineage()).schema, record.version.data or DataLineage()
+        needs_other_data = schema != present.schema
         if needs_other_data and not (self._request.data or self._request.only_builds):
             raise ROLLBACK_NEEDS_DATA.error(application=tree.config.application, version=goal.number)
         migrated = [version.number for version in record.history if version > goal and version.has_migration]
@@ -271,7 +272,10 @@ class Publication:
         version = self._all.next_version(tree, changes, goal.deployed or ())
         if rejected:
             version = replace(version, rejected_ns=(*version.rejected_ns, rejected.at_ns))
-        version = replace(version, note=version.note or f"rollback to {self._request.version or goal.number}")
+        note = f"rollback to {self._request.version or goal.number}"
+        if schema in present.copies:
+            note += ", with its data"
+        version = replace(version, note=version.note or note)
         site = "" if tree.config.application else None  # An application's path is deployed as a whole.
         self._all.transaction.take(tree, version, manifest, site)
         self._all.offer(tree, version, manifest, site)

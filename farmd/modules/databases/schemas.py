@@ -26,7 +26,7 @@ class PartKind(StrEnum):
     RULE = "constraint"
     """Whatever may refuse or alter a write: also a unique index, a trigger or a policy."""
     OTHER = "object"
-    """A view, a function or the label of an enum."""
+    """A view, a function, a sequence that belongs to no column, or the label of an enum."""
     ROWS = "rows"
     """Its definition changes when a row of the table is updated or deleted."""
     FILE = "file"
@@ -73,7 +73,8 @@ UNION ALL SELECT json_build_array('constraint', name, tgname, pg_get_triggerdef(
 UNION ALL SELECT json_build_array('constraint', name, polname, md5(concat(polqual, polwithcheck)))
     FROM tables JOIN pg_policy ON polrelid = tables.oid
 UNION ALL SELECT json_build_array('object', '', name, md5(coalesce(pg_get_viewdef(oid), '')))
-    FROM own WHERE relkind IN ('v', 'm', 'S')
+    FROM own WHERE relkind IN ('v', 'm') OR relkind = 'S' AND NOT EXISTS (SELECT FROM pg_depend
+        WHERE (classid, objid) = ('pg_class'::regclass, own.oid) AND deptype IN ('a', 'i'))
 UNION ALL SELECT json_build_array('object', '', oid::regprocedure::text, md5(concat(prosrc, prorettype)))
     FROM pg_proc WHERE pronamespace IN (TABLE space)
 UNION ALL SELECT json_build_array('object', '', enumtypid::regtype::text || '.' || enumlabel) FROM pg_enum;

@@ -46,7 +46,7 @@ from farmd.control.operations.apps.provisions import (
     provide,
     warn_of_hidden_variables,
 )
-from farmd.control.operations.apps.rehearsal import Outlook, build_release, examine
+from farmd.control.operations.apps.rehearsal import Outlook, build_release, examine, runs_data_of
 from farmd.control.operations.clients import Clients
 from farmd.control.operations.deploying.archive import remove_unpacked, unpack
 from farmd.control.operations.deploying.deploy import KIND as RELEASE_KIND
@@ -57,6 +57,7 @@ from farmd.control.operations.planning import is_busy, member_status, serving_no
 from farmd.control.operations.progress import Progress, Steps, run, uninterrupted, wait
 from farmd.control.operations.runner import OperationKind, Run
 from farmd.model.cluster.nodes import SILENT
+from farmd.model.maintenance import HOLD_S
 from farmd.model.migrations import MigrationWay
 from farmd.model.plans import ChangePlan, Consent, Needs, PlanStep, Risk
 from farmd.model.rolling import APP_CHECK_S, START_S, ReleaseOrder
@@ -64,6 +65,7 @@ from farmd.modules.apps import layout
 from farmd.modules.apps.review import brought_data, review_release
 from farmd.modules.apps.translation import module_changes, module_values
 
+_IN_MAINTENANCE = "the nodes take no turns as below: all switch at once, in maintenance and with a copy of the data"
 _FOLDER_S = 60
 _STAYS_S = 3.0
 """A worker that cannot load its code mostly ends within this time."""
@@ -246,6 +248,9 @@ def _plan(cluster: Clients, order: AppOrder) -> ChangePlan:
     plan = release_plan(status, order.release, order.name, serving_nodes(status))
     review = PlanStep("review", f"Check {APP_FILE}, and give the modules of {order.name} what the release needs")
     steps, risks = [*_migration_steps(order), *plan.steps], [*provisions.plan.risks, *plan.risks]
+    if _may_need_maintenance(needs):
+        text = f"In a maintenance, visitors wait for up to {HOLD_S} s, and then get the maintenance page"
+        risks.append(Risk("maintenance", text, Needs.NOTHING))
     if order.release.action == "rollback" and (risk := dropped_writes(cluster, order.name, order.release.version)):
         what = "The proxies hold the requests. All nodes stop, get the release and its data, and start"
         steps, risks = [PlanStep("maintenance", what)], [*provisions.plan.risks, risk]
@@ -255,17 +260,22 @@ def _plan(cluster: Clients, order: AppOrder) -> ChangePlan:
     return ChangePlan(plan.what, (review, *provisions.plan.steps, *steps), tuple(risks))
 
 
+def _may_need_maintenance(needs: AppNeeds) -> bool:
+    is_rehearsed = needs.migration is MigrationWay.AUTO and runs_data_of(needs)
+    return is_rehearsed or needs.migration is MigrationWay.MAINTENANCE
+
+
 def _migration_steps(order: AppOrder) -> list[PlanStep]:
     """Return what the plan says of the migration of a new release."""
     needs = order.needs
     if not needs.migration:
         return []
-    if needs.data or any(database.names for database in needs.databases):
+    if runs_data_of(needs):
         rehearse = "If the release has a migration, that is rehearsed on a clone of the data"
         ways = {
-            MigrationWay.AUTO: "Unless it only adds, all nodes switch at once, in maintenance and with a copy of them",
+            MigrationWay.AUTO: f"Unless it only adds, {_IN_MAINTENANCE}",
             MigrationWay.ROLLING: "The old release serves beside it",
-            MigrationWay.MAINTENANCE: "All nodes then switch at once, in maintenance and with a copy of them",
+            MigrationWay.MAINTENANCE: f"Then {_IN_MAINTENANCE}",
         }
         return [PlanStep("rehearse", f"{rehearse}. {ways[needs.migration]}")]
     text = "farmd does not run its database, so it can neither rehearse nor undo the migration"

@@ -20,6 +20,7 @@ from farmd.base.phrases import counted
 from farmd.base.terminal import printable
 from farmd.config.app.values import AppConfig
 from farmd.control.operations import clock
+from farmd.control.operations.apps.provisions import AppNeeds
 from farmd.control.operations.apps.stores import DataStore, migrate_timeout_s, output_lines, run_job, stores_of
 from farmd.control.operations.clients import Clients
 from farmd.control.operations.databases import logins
@@ -59,7 +60,7 @@ def build_release(cluster: Clients, release: ReleaseOrder) -> Steps[dict[str, st
     return next((step["values"]["folders"] for step in job.steps if step["step"] == "built"), {})
 
 
-def runs_data_of(app: AppConfig) -> bool:
+def runs_data_of(app: AppConfig | AppNeeds) -> bool:
     """Return whether the cluster runs a database of `app` that has a schema."""
     return bool(app.data) or any(database.names for database in app.databases)
 
@@ -153,4 +154,6 @@ def _verdict(app: AppConfig, rehearsal: Rehearsal, *, needs_maintenance: bool) -
     for change in changes[:_MOST_CHANGES]:
         lines.append(f"  {printable(change.text)}" + ("" if change.is_harmless else "  (old code may fail)"))
     lines += [f"  and {len(changes) - _MOST_CHANGES:,} more"] * (len(changes) > _MOST_CHANGES)
-    return Progress("rehearsed", "\n".join([*lines, f"it runs {way}{because}"]), values=values, kind="result")
+    lines.append(f"it runs {way}{because}")
+    lines += ["visitors wait for the copy, the migration, and two starts of the web process"] * needs_maintenance
+    return Progress("rehearsed", "\n".join(lines), values=values, kind="result")

@@ -22,6 +22,12 @@ from farmd.modules.apps.translation import module_values, provided_databases
 from farmd.modules.databases.job import MigrationAction, MigrationJob
 
 _JOB_S = 24 * 3600.0
+_DOINGS = {
+    MigrationAction.KEEP: "make",
+    MigrationAction.RESTORE: "bring back",
+    MigrationAction.PUT_BACK: "bring back",
+    MigrationAction.DISCARD: "delete",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +57,8 @@ class DataStore:
     def on_primary(self, cluster: Clients, action: MigrationAction, copy: str) -> Steps[None]:
         """Do `action` with the copy `copy`. Raises FarmError."""
         primary = yield from self.await_primary(cluster)
-        yield from run_job(cluster, primary, replace(self.job, action=action, copy=copy), f"{action} the data")
+        what = f"{_DOINGS[action]} the copy {copy}"
+        yield from run_job(cluster, primary, replace(self.job, action=action, copy=copy), what)
 
 
 def stores_of(name: str, modules: Mapping[str, str]) -> list[DataStore]:

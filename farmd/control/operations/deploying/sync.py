@@ -76,7 +76,13 @@ class FollowedJob:
                 return None
             if heard_s - reported_s > _REMIND_S:
                 reported_s = heard_s
-                yield Progress("waiting", f"still working ({heard_s - began_s:.0f} s)")
+                yield Progress("waiting", f"{self._present_work()} ({heard_s - began_s:.0f} s)")
+
+    def _present_work(self) -> str:
+        match [step for step in self.steps if step["step"] != "output"][-1:]:
+            case [{"step": "command", "values": values}]:
+                return f"waiting for {values['key']} to end"
+        return "still working"
 
     def result(self) -> Progress:
         """Return the final `Progress` step for a sync job that has succeeded."""
