@@ -196,14 +196,14 @@ def test_without_a_copy_a_failed_migration_stays_in_maintenance_until_a_person_d
     error, steps = deploy("two", "true")
     assert (error, "suspend" in steps, outside.get("/mark")) == (None, True, "two\n")
 
-    assert deploy("three", "false")[0] == "migration-failed"
-    assert (outside.get("/mark"), AFTER_HOLD in outside.statuses) == (None, True)
-    outside.must("farmctl deploy --abort outside")
-    assert outside.get("/mark") == "two\n"
-
     rollback = "rollback release outside --yes"
     assert outside.steps_of(rollback)[0] == "risk-not-accepted"
     assert (outside.steps_of(f"{rollback} --accept schema-stays")[0], outside.get("/mark")) == (None, "one\n")
+
+    assert deploy("three", "false")[0] == "migration-failed"
+    assert (outside.get("/mark"), AFTER_HOLD in outside.statuses) == (None, True)
+    outside.must("farmctl deploy --abort outside")
+    assert outside.get("/mark") == "one\n"
     outside.must("farmctl module remove outside --yes")
 
 
