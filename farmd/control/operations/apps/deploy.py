@@ -10,7 +10,7 @@ former texts, so a first deployment leaves only what was provided.
 from __future__ import annotations
 
 import math
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -125,7 +125,7 @@ def _deploy(deployment: AppRun) -> Steps[None]:
             if outlook.builds:  # Other changes may have come in between.
                 plan = plan_release(cluster, text, vip=order.vip, databases=provisions.databases, pair=provisions.pair)
             if outlook.needs_maintenance:
-                _check_stopped(deployment, {node["name"] for node in nodes_of(cluster) if node["state"] not in SILENT})
+                _stop_check(deployment)({node["name"] for node in nodes_of(cluster) if node["state"] not in SILENT})
         check_on_nodes(cluster, plan)
         changed = {**plan.before_files, **plan.after_files}
         deployment.state.former = {module: plan.modules.get(module, "") for module in changed}
@@ -197,12 +197,19 @@ def _require_accepted(deployment: AppRun, risk: Risk | None) -> None:
         require_consent(ChangePlan(deployment.record.what, (), (risk,)), Consent(accept=accept))
 
 
-def _check_stopped(deployment: AppRun, reached: set[str]) -> None:
-    """Raise Refused if workers of the live release may go on where they are not `reached`, unless that is accepted."""
-    cluster = deployment.cluster
-    away = [node["name"] for node in nodes_of(cluster) if node["name"] not in reached]
-    if away and (text := release_file(cluster, deployment.order.name)):
-        _require_accepted(deployment, unstopped_workers(parse_app(text), away))
+def _stop_check(deployment: AppRun) -> Callable[[set[str]], None]:
+    """Return a function that gets the reached nodes, and raises Refused if old workers may go on without consent.
+
+    The live release is read now: the sync agent does not describe it while another is staged.
+    """
+    text = release_file(deployment.cluster, deployment.order.name)
+    nodes = [node["name"] for node in nodes_of(deployment.cluster)]
+
+    def check(reached: set[str]) -> None:
+        if text and (away := [node for node in nodes if node not in reached]):
+            _require_accepted(deployment, unstopped_workers(parse_app(text), away))
+
+    return check
 
 
 def _inherit_maintenance(deployment: AppRun) -> Steps[None]:
@@ -339,7 +346,7 @@ def _release(deployment: AppRun, order: AppOrder, plan: AppPlan, outlook: Outloo
         yield from clear_folder(cluster, order.name, path)
     save = partial(_save_maintenance, deployment)
     if outlook.needs_maintenance:
-        switch = switch_in_maintenance(cluster, app, order.release, outlook, save, partial(_check_stopped, deployment))
+        switch = switch_in_maintenance(cluster, app, order.release, outlook, save, _stop_check(deployment))
         return (yield from without_last(switch))
     primary = None
     if app.data:
