@@ -121,13 +121,18 @@ def _write_documents(share: Path) -> None:
     pages = share.with_name("pages")
     _run(sys.executable, HERE / "manual.py", pages, "--site", share / "farmd/manual")
     for page in pages.iterdir():
-        _write(share / f"man/man{page.suffix[1:]}/{page.name}.gz", gzip.compress(page.read_bytes(), mtime=0))
+        _write(share / f"man/man{page.suffix[1:]}/{page.name}.gz", _gzipped(page.read_bytes()))
     for shell, place in _COMPLETIONS.items():
         farmctl = Path(sys.executable).with_name("farmctl")
         _write(share / place, _run("env", f"_FARMCTL_COMPLETE=source_{shell}", farmctl))
     shutil.copytree(ROOT / "examples", share / "farmd/examples", ignore=shutil.ignore_patterns("__pycache__"))
     _write(share / "doc/farmd/copyright", (HERE / "debian/copyright").read_bytes())
-    _write(share / "doc/farmd/NEWS.gz", gzip.compress((ROOT / "CHANGELOG.md").read_bytes(), mtime=0))
+    _write(share / "doc/farmd/NEWS.gz", _gzipped((ROOT / "CHANGELOG.md").read_bytes()))
+
+
+def _gzipped(data: bytes) -> bytes:
+    """Debian's policy asks for the highest level, which is not Python's default."""
+    return gzip.compress(data, compresslevel=9, mtime=0)
 
 
 def _write_tree(tree: Path, architecture: str, wheel: Path, share: Path) -> None:
@@ -169,7 +174,7 @@ def _deb(tree: Path, architecture: str, words: dict[str, str], out: Path, compre
     debian, control, version = HERE / "debian", tree / "DEBIAN", words["VERSION"]
     changelog = f"farmd ({version}) unstable; urgency=medium\n\n  * See NEWS.gz.\n\n"
     changelog += f" -- {words['MAINTAINER']}  {email.utils.formatdate(localtime=True)}\n"
-    _write(tree / "usr/share/doc/farmd/changelog.gz", gzip.compress(changelog.encode(), mtime=0))
+    _write(tree / "usr/share/doc/farmd/changelog.gz", _gzipped(changelog.encode()))
     _write(tree / "usr/share/lintian/overrides/farmd", (debian / "lintian-overrides").read_bytes())
     layout.write_installed_kind(tree, Kind.DEB)
     conffile = layout.below(tree, layout.NEEDRESTART)  # dpkg keeps its sum elsewhere.
