@@ -183,7 +183,7 @@ def add_scripts(lab: Lab) -> None:
         script = lab.server("node1").path(f"/srv/db/bin/{name}")
         script.write_text(recipe("reference/databases.md", f"# bin/{name},"))
         script.chmod(0o755)
-    must(lab, "node1", "farmctl", "module", "add", "/srv/db")
+    must(lab, "node1", "farmctl", "module", "add", "/srv/db", "--yes")
     there = lab.server("node2").path("/etc/farmd/modules/db/bin/start_prim")
     Farm(lab).wait("node2 has the scripts", there.exists)
     in_order(lab, database.primary(lab))
