@@ -31,7 +31,7 @@ def test_the_doctor_loads_with_the_capabilities_of_the_unit_and_gets_its_own_bac
         return kernel.load(*arguments)
 
     monkeypatch.setattr(ask_host, "load", load)
-    monkeypatch.setattr(ask_host, "_try_engine_rights", lambda: (None, None))  # It forks.
+    monkeypatch.setattr(ask_host, "try_engine_rights", lambda: (None, None))  # It forks.
 
     facts = ask_host.ask(tmp_path)
 

@@ -41,7 +41,7 @@ def _talk(subject: str, work: Callable[[Any], _T]) -> _T:
     """Call `work` with a new pyroute2 `IPRoute` in this thread. Raises KernelError about `subject`."""
     if "pyroute2" not in sys.modules:
         # Skip pyroute2's `__init__`: it imports the whole library, which takes longer than farmd's own start.
-        sys.modules["pyroute2"] = module_from_spec(cast(ModuleSpec, find_spec("pyroute2")))
+        sys.modules.setdefault("pyroute2", module_from_spec(cast(ModuleSpec, find_spec("pyroute2"))))
     from pyroute2.iproute import IPRoute
     from pyroute2.netlink.exceptions import NetlinkError
 

@@ -22,12 +22,15 @@ from farmd.interfaces.doctor.host import NEEDED
 
 _CLOCK = Path("/sys/devices/system/clocksource/clocksource0/current_clocksource")
 
+EngineRights = tuple[str | None, str | None]
 
-def ask(pin_dir: Path) -> HostFacts:
-    """Gather the facts about this machine's kernel, clock and rights, by loading the filter once.
-    Raises KernelError.
+
+def ask(pin_dir: Path, rights: EngineRights | None = None) -> HostFacts:
+    """Gather the facts about this machine's kernel, clock and rights, by loading the filter once. Raises KernelError.
+
+    A caller with threads must pass the `rights` that it has tried before it started them.
     """
-    realtime, memory = _try_engine_rights()
+    realtime, memory = rights or try_engine_rights()
     refusal, advice = _try_loading({control.xdp_object(): control.PROGRAMS, control.TC_OBJECT: control.TC_PROGRAMS})
     fence_refusal, _ = _try_loading({control.OBJECT: control.FENCE_PROGRAMS})
     mounts = MountTable()
@@ -86,10 +89,10 @@ def _try_loading(programs: dict[Path, tuple[str, ...]]) -> tuple[str | None, str
     return None, ""
 
 
-def _try_engine_rights() -> tuple[str | None, str | None]:
+def try_engine_rights() -> EngineRights:
     """Return why real-time priority and locked memory are refused; None for each that is granted.
 
-    A child process tries both, so that this process stays unchanged.
+    A forked child tries both, so that this process stays unchanged.
     """
     reader, writer = os.pipe()
     child = os.fork()

@@ -4,6 +4,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 from farmd.base.errors import FarmError
@@ -45,24 +47,41 @@ PINS = Path("/sys/fs/bpf/farmd")
 
 
 def examine(config: FarmConfig) -> Iterator[Diagnosis]:
-    """Run all checks of this node, and yield their diagnoses.
+    """Run all checks of this node, and yield their diagnoses. Changes nothing.
 
-    Changes nothing. Takes a few seconds, most of it waiting for answers.
+    They run side by side, because most of their time is spent on waiting for the network or the kernel's verifier.
     """
-    if config.delivery is Delivery.EXTERNAL and config.me.role is Role.NODE:
-        yield from _guarded("host", lambda: host.diagnose_external(ask_host.ask(config.pin_dir)))
-        yield from _behind_balancer(config)
-    elif config.me.role is Role.NODE:
-        yield from _guarded("host", lambda: host.diagnose(ask_host.ask(config.pin_dir), config.pin_dir))
-        yield from _data_path(config)
-    else:
-        yield from _guarded("host", lambda: host.diagnose_without_filter(ask_host.ask(config.pin_dir)))
+    rights = ask_host.try_engine_rights()
+    checks = (_host(config, rights), _network(config), _membership(config), _timing(config))
+    with ThreadPoolExecutor() as threads:
+        for diagnoses in threads.map(list[Diagnosis], checks):
+            yield from diagnoses
+
+
+def _host(config: FarmConfig, rights: ask_host.EngineRights) -> Iterator[Diagnosis]:
+    ask = partial(ask_host.ask, config.pin_dir, rights)
+    if config.me.role is not Role.NODE:
+        return _guarded("host", lambda: host.diagnose_without_filter(ask()))
+    if config.delivery is Delivery.EXTERNAL:
+        return _guarded("host", lambda: host.diagnose_external(ask()))
+    return _guarded("host", lambda: host.diagnose(ask(), config.pin_dir))
+
+
+def _network(config: FarmConfig) -> Iterator[Diagnosis]:
+    if config.me.role is Role.NODE:
+        yield from _behind_balancer(config) if config.delivery is Delivery.EXTERNAL else _data_path(config)
+
+
+def _membership(config: FarmConfig) -> Iterator[Diagnosis]:
     if config.health is not None:
         yield behind_balancer.check_health(ask_health.ask(config.health), ask_farm.running(config))
     yield from _guarded("key-file", lambda: [farm.check_key_file(ask_farm.key_file(config.key_file))])
     yield from _guarded("port", lambda: map(farm.check_port, ask_farm.ports(config)))
     yield from _guarded("firewall", lambda: [farm.check_firewall(control.examine(needs.of_config(config)))])
     yield from _guarded("peer", lambda: map(farm.check_peer, ask_farm.peers(config)))
+
+
+def _timing(config: FarmConfig) -> Iterator[Diagnosis]:
     yield from timing.diagnose(timing.ask(config))
     yield from _guarded("gateway", lambda: _gateway(config))
 

@@ -240,7 +240,10 @@ def test_status_names_a_gateway_while_it_does_not_answer(wire: Wire) -> None:
 @pytest.mark.root
 @pytest.mark.parametrize(("gateway", "level"), [(GW4, "ok"), (TYPO, "warn")])
 def test_the_doctor_asks_the_gateway(wire: Wire, gateway: IPv4Address, level: str) -> None:
-    with patch.object(ask_host, "ask", side_effect=ROOT_NEEDED.error(subject="BPF")):  # It would load the filter.
+    with (
+        patch.object(ask_host, "ask", side_effect=ROOT_NEEDED.error(subject="BPF")),  # It would load the filter.
+        patch.object(ask_host, "try_engine_rights"),  # It forks.
+    ):
         findings = wire[0].run(lambda: list(examine.examine(replace(AVAILABLE, gateway=gateway))))
 
     assert [one.level.value for one in findings if one.check == "gateway"] == [level]
