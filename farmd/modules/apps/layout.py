@@ -67,6 +67,11 @@ def secrets_file(name: str, state_dir: Path = DEFAULT_STATE_DIR) -> Path:
     return state_dir / "secrets" / f"{name}.env"
 
 
+def worker_check(name: str) -> str:
+    """Return how the names of the checks begin that watch the application's workers."""
+    return f"service.{unit(name, 'worker-')}"
+
+
 def jobs_module(name: str) -> str:
     """Return the name of the module that runs the application's timers, and its workers that have one instance."""
     return f"{name}-jobs"

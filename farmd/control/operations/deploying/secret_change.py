@@ -29,7 +29,7 @@ from farmd.model.rolling import CHECK_S, DRAIN_S, START_S
 from farmd.modules.apps import layout
 
 _SETTLE_S = 2.0
-"""A worker has no port to ask. One that cannot use its secrets gets so long to end."""
+"""A worker has no page to ask. One that cannot use its secrets gets so long to end."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,7 +155,8 @@ class _SecretTrial:
             for module in self._modules(node):
                 if module["trouble"]:
                     yield from restart_on(self._roll, node, module["name"], "start", self._start_s, is_result=False)
-            clock.sleep(_SETTLE_S)
+            if self._has_workers(node):
+                clock.sleep(_SETTLE_S)
             yield from self._roll.check(node)
         except FarmError as error:
             if (node, failed := error.values.get("module")) not in self._failing:
@@ -163,6 +164,10 @@ class _SecretTrial:
             yield Progress("failing", f"{node}: {failed} fails, as it did before: {error.cause}", node, kind="warning")
         if failed != self._application:
             yield from self._roll.give_back(node)
+
+    def _has_workers(self, node: str) -> bool:
+        checks = (check["resource"] for module in self._modules(node) for check in module["checks"])
+        return any(check.startswith(layout.worker_check(self._application)) for check in checks)
 
     def _modules(self, node: str) -> list[ModuleData]:
         modules = []

@@ -27,6 +27,7 @@ def answer(**data):
 class Node:
     stage, state, file, value, fails_with, trouble = "serving", "up", "old", "old", (), ""
     wanted = is_deployed = True
+    check = "http"
 
     def __init__(self, name, nodes, log):
         self.name, self.nodes, self.log = name, nodes, log
@@ -59,7 +60,7 @@ class Node:
     def module(self, name):
         if name != "shop":
             raise NotFound("", "", "")
-        checks = [{"state": "up" if self.passes() else "down", "text": "500"}]
+        checks = [{"resource": self.check, "state": "up" if self.passes() else "down", "text": "500"}]
         rest = {"state": "UP", "readiness": "Ready", "waits_for": ""}
         return answer(name=name, wanted=self.wanted, trouble=self.trouble, checks=checks, **rest)
 
@@ -94,6 +95,15 @@ def nodes(monkeypatch):
 
 def change():
     run(conducted("secret", ORDER, Clients(Path()), "a"))
+
+
+def test_only_a_node_with_a_worker_waits_whether_that_ends(nodes, monkeypatch):
+    nodes["c"].check = "service.farm-app-shop@worker-mail"
+    monkeypatch.setattr(secret_change, "clock", SimpleNamespace(sleep=lambda _: nodes["a"].log.append("wait")))
+
+    change()
+
+    assert nodes["a"].log == ["b restart new", "c restart new", "wait", "a restart new", "commit new"]
 
 
 def test_each_node_restarts_without_clients_and_the_commit_comes_last(nodes):
