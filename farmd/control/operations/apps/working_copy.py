@@ -12,11 +12,15 @@ from pathlib import Path
 
 from farmd.base.errors import reason_and_file
 from farmd.base.files import checkout
+from farmd.base.files.durable import write_all
+from farmd.base.files.handles import scoped
 from farmd.base.findings.catalogue.applications import RELEASE_NOT_COPIED
 from farmd.config.app.values import APP_FILE
 from farmd.config.shared_paths import overlap
 from farmd.control.operations.deploying import archive
 from farmd.modules.apps.places import is_in
+
+_PIECE_BYTES = 1 << 16
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,10 +53,8 @@ def copy_release(
 
 
 def _copy_tree(source: Path, target: Path, skipped: Collection[str], data: Collection[str]) -> None:
-    def is_copied(place: Path) -> bool:
-        if any(overlap(place, Path(name)) for name in data):
-            return True
-        return not is_in(str(place), skipped)
+    def is_copied(place: str) -> bool:
+        return not is_in(place, skipped) or any(overlap(Path(place), Path(name)) for name in data)
 
     def fail(error: OSError) -> None:
         """Raise the error of a folder that cannot be read, which `fwalk` would skip."""
@@ -60,20 +62,29 @@ def _copy_tree(source: Path, target: Path, skipped: Collection[str], data: Colle
 
     for path, folders, files, parent in os.fwalk(source, onerror=fail):
         folder = Path(path).relative_to(source)
+        prefix = "".join(f"{part}/" for part in folder.parts)
         (target / folder).mkdir(0o755)
-        folders[:] = [name for name in folders if is_copied(folder / name)]
-        files = [name for name in files if is_copied(folder / name)]
-        for name in (*folders, *files):
-            _copy_entry(name, parent, target / folder / name)
+        folders[:] = [name for name in folders if is_copied(prefix + name)]
+        with scoped(os.open(target / folder, os.O_PATH | os.O_DIRECTORY)) as copy:
+            for name in (*folders, *(name for name in files if is_copied(prefix + name))):
+                _copy_entry(name, parent, copy)
 
 
-def _copy_entry(name: str, parent: int, target: Path) -> None:
-    """Copy the file or link `name` of the open directory `parent` to `target`. Other kinds of entries are skipped."""
-    status = os.lstat(name, dir_fd=parent)
-    if stat.S_ISLNK(status.st_mode):
-        target.symlink_to(os.readlink(name, dir_fd=parent))
-    elif stat.S_ISREG(status.st_mode):
-        descriptor = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=parent)
-        with open(descriptor, "rb") as original, target.open("xb") as copy:
-            shutil.copyfileobj(original, copy)
-        target.chmod(0o755 if status.st_mode & stat.S_IXUSR else 0o644)
+def _copy_entry(name: str, source: int, target: int) -> None:
+    """Copy the file or link `name` from one open directory to another. Other kinds of entries are skipped.
+
+    For small files, Python's paths and buffered files would take longer than the copy.
+    """
+    mode = os.lstat(name, dir_fd=source).st_mode
+    if stat.S_ISLNK(mode):
+        os.symlink(os.readlink(name, dir_fd=source), name, dir_fd=target)
+    elif stat.S_ISREG(mode):
+        with (
+            scoped(os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=source)) as original,
+            scoped(os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=target)) as copy,
+        ):
+            offset = 0
+            while piece := os.read(original, _PIECE_BYTES):
+                write_all(copy, piece, offset)
+                offset += len(piece)
+            os.fchmod(copy, 0o755 if mode & stat.S_IXUSR else 0o644)
