@@ -70,8 +70,8 @@ def _dispatch(arguments: Sequence[str]) -> int:
 def parse_everyday_command(arguments: Sequence[str]) -> Callable[[], None] | None:
     """Parse `arguments` without Typer, and return a function that runs the command.
 
-    This works for the commands in `_EVERYDAY`, with global options and switches only. Returns None if Typer must parse
-    `arguments`.
+    This works for the commands in `_EVERYDAY`, with global options, switches and the NAME of `status` only. Returns
+    None if Typer must parse `arguments`.
     """
     session = Session.from_environment()
     words: list[str] = []
@@ -91,6 +91,8 @@ def parse_everyday_command(arguments: Sequence[str]) -> Callable[[], None] | Non
             switches.add(word[2:])
         else:
             words.append(word)
+    # The word after --wait may be its time.
+    named = {"name": words.pop()} if words[:-1] == ["status"] and "wait" not in switches else {}
     if " ".join(words) not in _EVERYDAY:
         return None
     module, name = implementation_of(" ".join(words))
@@ -99,7 +101,7 @@ def parse_everyday_command(arguments: Sequence[str]) -> Callable[[], None] | Non
     names = function.__code__.co_varnames[: function.__code__.co_argcount][-len(defaults) :]
     if not switches <= {name for name, default in zip(names, defaults, strict=False) if default is False}:
         return None
-    command = partial(function, **dict.fromkeys(switches, True))
+    command = partial(function, **named, **dict.fromkeys(switches, True))
     return partial(run_on_all_nodes, session, command) if session.node == ALL else partial(command, session)
 
 

@@ -242,7 +242,7 @@ def test_start_up_imports_nothing_heavy() -> None:
 
 def test_everyday_commands_need_no_typer_and_do_the_same(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
     farm.append("note", "hello")
-    for words in (["status"], ["--json", "status", "--check"], ["--no-color", "events"]):
+    for words in (["status"], ["status", "node1"], ["--json", "status", "--check"], ["--no-color", "events"]):
         line = [*words, "--socket", str(farm.path)]
         command = parse_everyday_command(line)
         assert command is not None
@@ -257,7 +257,11 @@ def _without_times(text: str) -> str:
 
 
 @pytest.mark.parametrize(
-    "line", ["", "statu", "status --chck", "status -h", "status --wait=1", "status more", "story last", "status --node"]
+    "line",
+    [
+        *("", "statu", "status --chck", "status -h", "status --wait=1", "status --wait 60", "status one more"),
+        *("story last", "status --node"),
+    ],
 )
 def test_typer_reads_what_is_not_plain(line: str) -> None:
     assert parse_everyday_command(line.split()) is None
