@@ -37,6 +37,8 @@ _SETTLE_S = 20.0
 """A farmd that has just started still examines its host, and its engine is not at rest yet."""
 _SAMPLE_S = 4.0
 _SAMPLES = 5
+_TRIES = 2
+"""So many pulls are allowed for each that counts. One from a master without clients measures nothing."""
 
 
 def main() -> int:
@@ -94,16 +96,23 @@ def _keepalived(lab: Lab, advert_ms: int, kills: int) -> dict[str, Any]:
     vrrp.wait_settled(master)
     percent, times = cpu_percent(lab.plan), []
     flows = probe.flows_of(lab.plan, 1)[: takeover.SAMPLED]
-    for _ in range(kills):
+    for _ in range(_TRIES * kills):
         with Observer(lab.plan) as observer, Prober(lab.plan, flows, takeover.RATE, moves=True):
             time.sleep(0.5 + random.random() * 0.2)  # The fault must not be in step with adverts.
             fault_ns = takeover.pull_cable(lab.plan, master)
-            first_ms = takeover.wait_taken(observer, master, fault_ns).first_ms
-        if first_ms is None:
+            taken = takeover.wait_taken(observer, master, fault_ns)
+        if taken.first_ms is not None:
+            times.append(taken.first_ms)
+        elif taken.sampled:
             raise SystemExit(f"keepalived with adverts every {advert_ms} ms has not taken over")
-        times.append(first_ms)
+        else:
+            print(f"keepalived, {advert_ms} ms: a false failover had taken the master's clients", file=sys.stderr)
         lab.link_up(master)
         vrrp.wait_settled(master)
+        if len(times) == kills:
+            break
+    else:
+        raise SystemExit(f"keepalived with adverts every {advert_ms} ms keeps no master on this machine")
     vrrp.stop()
     print(f"keepalived, {advert_ms} ms: {times}", file=sys.stderr)
     return {"first_ms": spread(times), "cpu_percent": percent}

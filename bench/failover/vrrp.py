@@ -15,13 +15,16 @@ from farmd.lab.plan import PORT_BY_CONNECTION, VIP, VIP6, Host
 KEEPALIVED = {"keepalived": "keepalived"}
 """The command and the package it comes in, for `netns.require_tools`."""
 _ROUTER = 51
-_CONFIG = """global_defs {{
+_GLOBALS = """global_defs {
     script_user root
     enable_script_security
     vrrp_version 3
     vrrp_rt_priority 50
-}}
-vrrp_script web {{
+    vrrp_rlimit_rttime 1000000
+}
+"""
+"""By default, the kernel kills the real-time process when it runs for 10 ms on end, as it does on a slow machine."""
+_CONFIG = """vrrp_script web {{
     script "/bin/bash -c '</dev/tcp/127.0.0.1/{port}'"
     interval 1
     timeout 1
@@ -39,7 +42,6 @@ vrrp_instance farm {{
     track_script {{ web }}
 }}
 """
-_BYSTANDERS = "global_defs {\n    vrrp_version 3\n    vrrp_rt_priority 50\n}\n"
 _BYSTANDER = """vrrp_instance every{advert_ms} {{
     interface eth0
     state BACKUP
@@ -66,7 +68,7 @@ class Bystanders:
                 _BYSTANDER.format(advert_ms=ms, advert_s=ms / 1000, router=router, priority=100 + host.number)
                 for router, ms in enumerate(self._adverts_ms, _ROUTER)
             )
-            _start(self._lab, host, _BYSTANDERS + "".join(instances))
+            _start(self._lab, host, "".join(instances))
         time.sleep(_SETTLE_S)
         if not all(self._promotions(self._lab.plan.serving[-1], ms) for ms in self._adverts_ms):
             raise TimedOut("keepalived", "an instance has no master", "Read its log")
@@ -157,7 +159,7 @@ class Vrrp:
 def _start(lab: Lab, host: Host, text: str) -> None:
     home = lab.plan.home(host)
     config = home / "keepalived.conf"
-    config.write_text(text)
+    config.write_text(_GLOBALS + text)
     argv = ["keepalived", "--vrrp", "--dont-fork", "--log-console", "--use-file", str(config)]
     argv += ["--pid", str(home / "keepalived.pid"), "--vrrp_pid", str(home / "vrrp.pid")]
     netns.start_detached(host.namespace, argv, log=home / "keepalived.log")
