@@ -11,7 +11,8 @@ slow, frozen, errors    One node's application has the fault, from the second of
                         connection, and farmd has `client-ip-port`. HAProxy is in mode http, with `leastconn`, a health
                         check and `observe layer7`.
 tls-slow, ...           The same with TLS and keep-alive. HAProxy ends TLS, and speaks plain HTTP to the nodes.
-cost                    wrk against nginx. All hosts share the cores, so the rate shows a request's whole cost.
+cost                    wrk against nginx: by the VIP, by HAProxy, and directly at the nodes' own addresses. All hosts
+                        share the cores, so the rate shows a request's whole cost, with the lab's flooding bridge.
 meter                   The same, with farmd's measuring on and off.
 proxy                   HAProxy on every node beside one in front: four faults, 80 % load, the cost, and a pulled cable
                         beside keepalived. It takes twelve minutes, runs only if it is named alone, and is stored apart.
@@ -57,6 +58,10 @@ CASES = (*kept_connections.CASES, *FAULTS, "cost", "meter")
 _NODES = ("node1", "node2", "node3")
 _WRK_OPTIONS = {"kept alive": [], "new connections": ["-H", "Connection: close"]}
 _COST_ROUNDS = 9
+_DIRECT_GOAL = 0.85
+_EACH_THREAD_A_NODE = """local nodes = {{{nodes}}}
+function setup(thread) thread.addr = wrk.lookup(table.remove(nodes), {port})[1] end
+"""
 _METER_GOAL_PERCENT = 3
 _MORE_FAILED_GOAL = REQUESTS // 100
 _ROW = "{:<11} {:<8} {:>14} {:>7}  {}"
@@ -111,7 +116,7 @@ def missed_goals(found: Mapping[str, Any]) -> Iterator[str]:
             if seen["farmd"][figure] > seen["HAProxy"][figure] + margin:
                 yield f"{case}, {figure} {seen['farmd'][figure]} against {seen['HAProxy'][figure]}"
     for kind, seen in found["cost"].items():
-        if seen["ratio"] <= 1:
+        if seen["ratio"] <= 1 or seen["of_direct"] < _DIRECT_GOAL:
             yield f"cost, {kind}"
     for kind, seen in found["meter"].items():
         if seen["kernel_percent"] + seen["farmd_percent"] - seen["margin_percent"] > _METER_GOAL_PERCENT:
@@ -154,17 +159,23 @@ def compare_faults(site: PoolSite, cases: list[str]) -> dict[str, Any]:
 
 
 def compare_cost(farm: Farm) -> dict[str, Any]:
-    """Measure the requests a second by both ways, with HAProxy in its cheaper mode, tcp."""
-    found = {}
+    """Measure the requests a second by all three ways, with HAProxy in its cheaper mode, tcp."""
+    found: dict[str, dict[str, float]] = {}
+    lab, script = farm.lab, farm.lab.plan.directory / "direct.lua"
+    nodes = ", ".join(f'"{host.addresses[0].ip}"' for host in lab.plan.serving)
+    script.write_text(_EACH_THREAD_A_NODE.format(nodes=nodes, port=PORT_BY_CONNECTION))
     # On a fast machine, sockets in TIME-WAIT would use up the ports of wrk or HAProxy, and so decide the rate.
     for host in farm.lab.plan.client_hosts:
         farm.lab.exec(host.name, ["sysctl", "net.ipv4.tcp_max_tw_buckets=1000"]).check_returncode()
     with _haproxy(farm) as address:
         for kind in _WRK_OPTIONS:
-            rounds = [[_wrk(farm.lab, to, kind, seconds=1) for to in (VIP, address)] for _ in range(_COST_ROUNDS)]
-            ours, theirs = map(statistics.median, zip(*rounds, strict=True))
-            found[kind] = {"farmd": round(ours), "HAProxy": round(theirs), "ratio": round(ours / theirs, 2)}
-            print(f"cost, {kind}: {ours:.0f} requests a second, {ours / theirs:.2f} times HAProxy's", flush=True)
+            by_vip, by_haproxy = (_wrk_command(to, kind, seconds=1) for to in (VIP, address))
+            ways = (by_vip, by_haproxy, [*by_vip, "--script", str(script)])
+            rounds = [[_requests_per_s(lab, way) for way in ways] for _ in range(_COST_ROUNDS)]
+            ours, theirs, direct = map(statistics.median, zip(*rounds, strict=True))
+            found[kind] = {"farmd": round(ours), "HAProxy": round(theirs), "direct": round(direct)}
+            found[kind] |= {"ratio": round(ours / theirs, 2), "of_direct": round(ours / direct, 2)}
+            print(f"cost, {kind}: {found[kind]}", flush=True)
     return found
 
 
@@ -230,11 +241,11 @@ def _verdict(farm: Farm, node: str) -> str:
 
 
 def _wrk_command(address: Address, kind: str, *, seconds: int) -> list[str]:
-    return ["wrk", "-t2", "-c60", f"-d{seconds}", *_WRK_OPTIONS[kind], f"http://{address}:{PORT_BY_CONNECTION}/"]
+    return ["wrk", "-t3", "-c60", f"-d{seconds}", *_WRK_OPTIONS[kind], f"http://{address}:{PORT_BY_CONNECTION}/"]
 
 
-def _wrk(lab: Lab, address: Address, kind: str, *, seconds: int) -> float:
-    return load.parse(lab.exec("client1", _wrk_command(address, kind, seconds=seconds), timeout=60).stdout).per_second
+def _requests_per_s(lab: Lab, wrk: list[str]) -> float:
+    return load.parse(lab.exec("client1", wrk, timeout=60).stdout).per_second
 
 
 if __name__ == "__main__":
