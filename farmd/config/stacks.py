@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`[compose]` as a value, and the names of all that farmd makes for a *stack*: the services of a Compose file. Pure.
+"""`[compose]` as a value, and the names of all that farmd makes for a *stack*: the services of a Compose file.
 
 Each `name` is that of the stack's module.
 
@@ -54,6 +54,11 @@ def stack_at(path: str) -> str:
     """Return the name of the stack whose `release_folder` is `path`, or ""."""
     name = Path(path).parent.name
     return name if release_folder(name) == Path(path) else ""
+
+
+def names_here() -> set[str]:
+    """Return the names of the stacks of which this node has a release's folder."""
+    return {folder.parent.name for folder in ROOT.glob(f"*/{release_folder('').name}")}
 
 
 def run_folder(name: str) -> Path:

@@ -1,12 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""This server's part in the farm: makes its engine and its controllers, and wires them together."""
+"""This server's part in the farm: makes its engine and its controllers, and wires them together.
+
+A controller that only some configurations need is imported where it is made. Each change of the configuration starts
+farmd again, and imports are most of a start and of its memory.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
@@ -16,6 +20,7 @@ from farmd.cluster.engine.config_store import KeyedConfig
 from farmd.cluster.engine.settings.engine_config import TRAFFIC_WANTED, UNWRITTEN, VOTE_WANTED
 from farmd.cluster.filter.control import Filter
 from farmd.cluster.filter.lone_fence import LoneFence
+from farmd.config import stacks
 from farmd.config.farm.values import Delivery, FarmConfig, Profile
 from farmd.daemon.api.health_server import HealthChecks
 from farmd.daemon.api.ports import MonitoringPorts
@@ -24,13 +29,10 @@ from farmd.daemon.farm_backend import DaemonBackend
 from farmd.daemon.membership.absence import AbsenceWatch
 from farmd.daemon.membership.clones import CloneMonitor
 from farmd.daemon.membership.drain_owners import DrainOwners
-from farmd.daemon.membership.gateway import GatewayMonitor
 from farmd.daemon.membership.leave import Departure
 from farmd.daemon.membership.lockout import Lockout
 from farmd.daemon.membership.pause_history import PauseHistory
 from farmd.daemon.membership.saved_weights import SavedWeights
-from farmd.daemon.membership.tiebreaker import StoreChange, TiebreakerController
-from farmd.daemon.mirrors.register_monitor import RegisterMonitor
 from farmd.daemon.mirrors.registers import Registers, prepare_mirror_keys
 from farmd.daemon.modules import routes as module_routes
 from farmd.daemon.modules.add_and_remove.giving_back import ServicesGivenBack
@@ -48,10 +50,8 @@ from farmd.daemon.modules.preparing.libvirt_guests import LibvirtGuests
 from farmd.daemon.modules.preparing.own_certificates import OwnCertificates
 from farmd.daemon.modules.preparing.packages import NodePackages
 from farmd.daemon.modules.preparing.secrets import ApplicationSecrets
-from farmd.daemon.modules.preparing.stacks import ComposeStacks
 from farmd.daemon.modules.proxied_turn import ProxiedTurn
 from farmd.daemon.modules.rolling import RollingNode
-from farmd.daemon.network.bgp import BgpAnnouncer, BgpMonitor
 from farmd.daemon.network.clients.balancing import LoadBalancing
 from farmd.daemon.network.clients.blocking import ClientBlocks
 from farmd.daemon.network.clients.client_sockets import ClientSockets
@@ -99,6 +99,10 @@ from farmd.model.cluster.nodes import SILENT, NodeId, Role
 from farmd.model.cluster.view import ConfigId, View
 from farmd.model.network.interfaces import InterfaceFacts
 from farmd.model.runtime.events import EventType
+
+if TYPE_CHECKING:
+    from farmd.daemon.membership.gateway import GatewayMonitor
+    from farmd.daemon.membership.tiebreaker import TiebreakerController
 
 _LEFT_S = 1.0
 """farmd answers for this long after its node has left, so that `farmctl node leave` learns it."""
@@ -171,6 +175,8 @@ class LocalFarm:
         daemon.add(lockout := Lockout(config, engine, emit))
         gateway = None
         if config.profile is Profile.AVAILABLE and config.gateway is not None:
+            from farmd.daemon.membership.gateway import GatewayMonitor
+
             gateway = GatewayMonitor(config.gateway, lambda: self._interfaces()[0], config, engine, lockout)
             daemon.add(gateway)
         self._modules = ModuleManager(
@@ -220,13 +226,18 @@ class LocalFarm:
         daemon.add(ModuleEverywhere(config, nodes))
         daemon.add(given_back := ServicesGivenBack(config, emit))
         given_back.prepare()
-        daemon.add(ComposeStacks(config, emit, private_ports.refuse_start))
+        if any(module.compose for module in config.modules) or stacks.names_here():
+            from farmd.daemon.modules.preparing.stacks import ComposeStacks
+
+            daemon.add(ComposeStacks(config, emit, private_ports.refuse_start))
         daemon.add(LibvirtGuests(config, self._modules, emit))
         gate = self._modules.prerequisites.sync_gate
         daemon.add(SharedPaths(config, configs.current.ring, engine, self._eligibility, daemon, gate))
         daemon.add(UploadFolders(config, self._hash_key, engine, self._eligibility, nodes, emit))
         daemon.add(FormerUploadFolders(config.state_dir, config.uploads if config.me.role is Role.NODE else ()))
         if registers is not None:
+            from farmd.daemon.mirrors.register_monitor import RegisterMonitor
+
             daemon.add(registers)
             daemon.add(RegisterMonitor(config, keys, engine.report, emit))
         if fence is not None:
@@ -249,6 +260,8 @@ class LocalFarm:
         daemon.add(PauseHistory(config, lambda: engine.call(TakePauses())))
         self._votes: TiebreakerController | None = None
         if configs.current.engine_config.settings.tiebreaker and config.me.role is Role.NODE:
+            from farmd.daemon.membership.tiebreaker import StoreChange, TiebreakerController
+
             change = StoreChange(configs, engine.report)
             self._votes = TiebreakerController(config, engine, lockout, change, self._modules.belong_elsewhere)
             daemon.add(self._votes)
@@ -323,6 +336,8 @@ class LocalFarm:
             FirewallMonitor(config, engine, nodes, daemon.emit, host.served_by_nat, probes.is_probed, load.is_full)
         )
         if config.bgp:
+            from farmd.daemon.network.bgp import BgpAnnouncer, BgpMonitor
+
             daemon.add(BgpAnnouncer(config, engine, self._served_listeners, daemon.emit, probes.lossy_nodes))
             daemon.add(BgpMonitor(config, daemon.emit))
         return host

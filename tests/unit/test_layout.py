@@ -86,6 +86,15 @@ LIGHT_MODULES = [
 """Modules that must import quickly: nothing of HEAVY at import time."""
 CATALOGUE_FILES_AT_START = {"farmd.interfaces.cli.report.status": 8, "farmd.cluster.engine.process": 12}
 """How many files of the catalogue these may import. Import a kind that is seldom needed where it is used."""
+ONLY_IF_CONFIGURED = (
+    "daemon.membership.tiebreaker",
+    "daemon.modules.agents",
+    "daemon.modules.on_mirrors.pair",
+    "daemon.modules.standby_readiness.trial",
+    "daemon.network.bgp",
+    "mirror.datapath.removal",
+    "modules.compose.runner",
+)
 SPDX = {
     ".py": "# SPDX-License-Identifier: Apache-2.0",
     ".c": "// SPDX-License-Identifier:",
@@ -322,6 +331,15 @@ def test_light_modules_import_nothing_heavy(module: str) -> None:
     loaded = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
 
     assert HEAVY & set(loaded.stdout.split()) == set()
+
+
+def test_the_daemon_imports_no_feature_before_the_configuration_asks_for_it() -> None:
+    code = "import farmd.daemon.main, sys; print(*sys.modules)"
+    loaded = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
+
+    assert "farmd.daemon.local_farm" in loaded.stdout.split()
+    assert [name for name in ONLY_IF_CONFIGURED if f"farmd.{name}" in loaded.stdout.split()] == []
+    assert all((ROOT / f"farmd/{name.replace('.', '/')}.py").exists() for name in ONLY_IF_CONFIGURED)
 
 
 @pytest.mark.parametrize("module", CATALOGUE_FILES_AT_START)

@@ -83,7 +83,6 @@ from farmd.mirror.connection.agent_calls import (
 from farmd.mirror.datapath.directories import lock
 from farmd.mirror.datapath.guard_mounts import refuse_if_guard_mount_moved
 from farmd.mirror.datapath.in_use import why_slow
-from farmd.mirror.datapath.removal import KEEPS_IMAGE, delete
 from farmd.mirror.datapath.replica_state import check_removal
 from farmd.model.mirror.agent_status import AgentStatus
 from farmd.model.mirror.arbiter import SECOND_PRIMARY
@@ -329,6 +328,8 @@ class Mirrors(Controller):
         folder = self._folder / config.name
         self._check_new(config)
         if folder.exists():
+            from farmd.mirror.datapath.removal import delete
+
             delete(folder)  # Left by a removal during a power failure. The new mirror must not read it.
         save(folder, config)
 
@@ -478,6 +479,8 @@ class Mirrors(Controller):
         The replica's files stay; `keeps_image` in the answer says that they are still inside its image. `force`
         overrides the refusals of `check_removal`. Raises FarmError if the mirror runs, or the removal fails.
         """
+        from farmd.mirror.datapath.removal import KEEPS_IMAGE
+
         folder, config = (self._folder / name).resolve(), self._config(name)
         program, warnings = self._removal_program(name), await self._check_removal(name, force=force)
         if not await self._launcher.runs(program):

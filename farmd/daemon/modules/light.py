@@ -11,6 +11,7 @@ import asyncio
 import time
 from collections.abc import Sequence
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
@@ -21,11 +22,9 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.values.requests import SetWeight
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import HookState
-from farmd.daemon.modules.agents import OcfAgents
 from farmd.daemon.modules.fence import ApplicationGroups
 from farmd.daemon.modules.hooks import ModuleHooks
 from farmd.daemon.modules.job_freezer import JobFreezer
-from farmd.daemon.modules.on_mirrors.pair import PrimaryStandby
 from farmd.daemon.modules.services import StraySweep
 from farmd.daemon.modules.shares import own_group
 from farmd.daemon.policy.eligibility import MET, MODULE, Condition, ConditionState, unknown, unmet
@@ -38,6 +37,10 @@ from farmd.model.runtime.events import EventType, ModuleEventType
 from farmd.modules.machine import ModuleState, Readiness, WaitReason
 from farmd.modules.outside import EmitWithCause
 from farmd.modules.supervisor import ModuleSupervisor
+
+if TYPE_CHECKING:
+    from farmd.daemon.modules.agents import OcfAgents
+    from farmd.daemon.modules.on_mirrors.pair import PrimaryStandby
 from farmd.modules.takeover.colocation import Colocation
 from farmd.modules.takeover.placement import Placement
 from farmd.modules.takeover.preference import STEP_DOWN, Preference

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import cast
+from typing import TYPE_CHECKING, cast
 
 from farmd.base.errors import FarmError, Refused
 from farmd.base.findings.catalogue.footprint import DRAIN_WOULD_LOSE_DATA, STOPS_DRAIN
@@ -31,20 +31,16 @@ from farmd.config.module.pair import mirror_of
 from farmd.config.module.values import ApplicationMark, BootPolicy, OtherModule
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.mirrors.promotion import named_loss
-from farmd.daemon.modules.add_and_remove.change_plan import plan_change
 from farmd.daemon.modules.add_and_remove.removed import RemovedMirrors
-from farmd.daemon.modules.agents import OcfAgents
 from farmd.daemon.modules.all_nodes import AllNodes
 from farmd.daemon.modules.command_plans import COMMANDS, SWITCHES, command_plan, standby_drill_plan, switchover_plan
 from farmd.daemon.modules.light import WILLS, RestingInstances, SingleInstance
-from farmd.daemon.modules.on_mirrors.pair import PrimaryStandby
 from farmd.daemon.modules.on_mirrors.pair_clients import clients_here
 from farmd.daemon.modules.preparing.prerequisites import ModulePrerequisites
 from farmd.daemon.modules.remote_resources import RemoteResources, remote_names
 from farmd.daemon.modules.shares import ModuleShares
 from farmd.daemon.modules.shortage import ShortageMonitor
 from farmd.daemon.modules.stand_down import stop_module
-from farmd.daemon.modules.standby_readiness.trial import StandbyTrial
 from farmd.daemon.modules.status import DecisionLog, application_part, data_of, module_findings
 from farmd.daemon.modules.timers import ModuleTimers
 from farmd.daemon.network.local_routes import LocalRoutes
@@ -75,6 +71,11 @@ from farmd.modules.supervisor import ModuleSupervisor
 from farmd.modules.takeover.colocation import followed_by
 from farmd.modules.takeover.placement import Placement
 from farmd.modules.warming import keep_warm
+
+if TYPE_CHECKING:
+    from farmd.daemon.modules.agents import OcfAgents
+    from farmd.daemon.modules.on_mirrors.pair import PrimaryStandby
+    from farmd.daemon.modules.standby_readiness.trial import StandbyTrial
 
 _DRAIN_CHECK_S = 2.5
 """Seconds for a check before a drain. Its caller waits twice as long."""
@@ -214,8 +215,13 @@ class ModuleManager(Controller):
         emit = self._emitter(name)
         has_owner = supervisor.config.has_one_owner and name not in self._early
         if has_owner and supervisor.config.agents:
+            from farmd.daemon.modules.agents import OcfAgents
+
             self._agents[name] = OcfAgents(config, supervisor, self._engine, self._nodes, self._daemon.emit)
         if (mirror := mirror_of(config, supervisor.config, keys)) is not None and self.mirrors is not None:
+            from farmd.daemon.modules.on_mirrors.pair import PrimaryStandby
+            from farmd.daemon.modules.standby_readiness.trial import StandbyTrial
+
             self._trials[name] = StandbyTrial(
                 supervisor, mirror, self.mirrors.folder(name), self._daemon.launcher, self._nodes, config, emit
             )
@@ -234,10 +240,10 @@ class ModuleManager(Controller):
 
     def _link_followers(self) -> None:
         """Connect each module that must run with another module to that module's placement."""
-        for supervisor in self.supervisors.values():
-            placement = supervisor.placement
+        for follower, supervisor in self.supervisors.items():
+            single = supervisor.placement if isinstance(supervisor.placement, SingleInstance) else None
             name = followed_by(supervisor.config, self._config.modules)
-            if name and isinstance(placement, PrimaryStandby | SingleInstance):
+            if name and (placement := self._pairs.get(follower) or single):
                 placement.follow(name, self._pairs.get(name))
                 if name in self.supervisors:
                     self.supervisors[name].subscribe(placement.wake)
@@ -594,6 +600,8 @@ class ModuleManager(Controller):
 
     async def plan_change(self, name: str, wanted: MirrorOptions) -> MirrorChangePlan:
         """Return the plan for changing the mirror of the module `name` as `wanted`, with the new module.toml."""
+        from farmd.daemon.modules.add_and_remove.change_plan import plan_change
+
         await self._wait_for_roles()
         return await plan_change(self.supervisor(name).config, self.pair(name), wanted, self._config, self._nodes)
 

@@ -4,12 +4,13 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import re
 from collections.abc import Mapping
 from dataclasses import asdict, replace
 from functools import partial
 from ipaddress import ip_address
-from typing import Any
+from typing import Any, cast
 
 from starlette.requests import Request
 
@@ -22,10 +23,12 @@ from farmd.base.findings.catalogue.api import (
     OUT_OF_RANGE,
 )
 from farmd.base.findings.catalogue.footprint import LOSES_DATA, STANDBY_LACKS, WRITES_OUTSIDE
+from farmd.base.findings.catalogue.stacks import STACK_USAGE
 from farmd.base.findings.finding import Finding, Severity
 from farmd.base.net.codec import to_json
 from farmd.base.privacy import private
 from farmd.base.terminal import printable_line
+from farmd.config import stacks
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.reach import refuse_unfit_clients
 from farmd.daemon.modules.add_and_remove import plan as module_plan
@@ -38,7 +41,7 @@ from farmd.daemon.modules.standby_readiness.footprint import InstallationData, i
 from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute, Query
-from farmd.host import containers
+from farmd.host import containers, writes
 from farmd.model.answers import (
     CatalogueData,
     DirectoriesData,
@@ -48,6 +51,7 @@ from farmd.model.answers import (
     PlanData,
     ProblemData,
 )
+from farmd.model.containers import ContainerNeeds, LackingData
 from farmd.model.migrations import RehearsalData, RehearsalOrder
 from farmd.model.mirror_change import MirrorChangePlan, OwnerIdsData
 from farmd.model.module_options import MirrorOptions, ReadyOptions
@@ -202,6 +206,7 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
         ApiRoute("/v1/modules/{module}/output", "ModuleOutput", output, least=ADMIN),
         ApiRoute("/v1/modules/{module}/journal", "ModuleJournal", partial(module_journal, host), least=ADMIN),
         ApiRoute("/v1/checks", "CheckOutcomes", run_checks, "POST", CONTROL, is_command=False),
+        ApiRoute("/v1/container-needs", "ContainerNeeds", _container_needs, "POST", is_command=False),
         ApiRoute("/v1/catalogue", "ModuleCatalogue", partial(_catalogue, host)),
         ApiRoute("/v1/catalogue/{module}", "ModulePlan", plan, "POST", is_command=False),
         ApiRoute("/v1/directories", "Directories", weigh, "POST", ADMIN, is_command=False),
@@ -228,6 +233,16 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
         ApiRoute("/v1/modules/{module}/say", "Operation", say, "POST", is_command=False),
         ChangeRoute("/v1/modules/{module}/{verb}", "Operation", command, least=CONTROL),
     )
+
+
+async def _container_needs(body: ContainerNeeds) -> LackingData:
+    """Return which of the named images and paths this node lacks, and whether its engine can be used."""
+    if body.engine not in stacks.ENGINES:
+        raise STACK_USAGE.error(subject="engine", cause="it is not known", step="Name docker or podman")
+    try:
+        return cast(LackingData, await writes.ask("farmd.modules.compose.needs", json.dumps(to_json(body))))
+    except TimeoutError:
+        return LackingData(engine_fault=f"{body.engine} does not answer", images=[], paths=[])
 
 
 async def _catalogue(host: ModuleManager) -> CatalogueData:

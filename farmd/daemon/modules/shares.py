@@ -11,6 +11,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
 
 from farmd.base.errors import FarmError
 from farmd.base.findings.catalogue.modules import MODULE_NOT_SERVING
@@ -19,7 +20,6 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.values.requests import SetWeight
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import AllFail, ModuleConfig
-from farmd.daemon.modules.on_mirrors.pair import PrimaryStandby
 from farmd.daemon.policy.eligibility import MET, MODULE, unmet
 from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
@@ -32,6 +32,9 @@ from farmd.model.runtime.events import EventType, ModuleEventType
 from farmd.modules.kinds.choosing import workload_of
 from farmd.modules.outside import EmitAbout
 from farmd.status.stories.book import ON_PURPOSE, SUSPENDED, UNCHECKED
+
+if TYPE_CHECKING:
+    from farmd.daemon.modules.on_mirrors.pair import PrimaryStandby
 
 _STEPS = 4
 """A slow start gives a node its share back in this many steps."""

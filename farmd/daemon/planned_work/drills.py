@@ -40,7 +40,6 @@ from farmd.client import module_path
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import ModuleCheck, ModuleConfig
 from farmd.daemon.modules.command_plans import drill_plan, standby_drill_plan
-from farmd.daemon.modules.standby_readiness.trial import FAILED, PASSED
 from farmd.daemon.runtime.change_route import ChangeRoute, Prepared
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
@@ -230,7 +229,7 @@ class Drills(Controller):
         """
         # The application would start, but with other data.
         if lacks := await self._standby_lacks(module, primary, "problems", "unreplicated"):
-            self._emit(FAILED, lacks, {"module": module})
+            self._emit(ModuleEventType.TRIAL_FAILED, lacks, {"module": module})
             return
         await self._nodes.call(node, "POST", f"{module_path(module)}/trial", {}, caller=by)
         while True:
@@ -240,7 +239,8 @@ class Drills(Controller):
                 break
         if node in self._nodes.others:  # A standby drill on this node has logged its own event.
             has_passed = drill["good"] and not drill.get("impossible")
-            self._emit(PASSED if has_passed else FAILED, drill["text"], {"module": module})
+            kind = ModuleEventType.TRIAL_PASSED if has_passed else ModuleEventType.TRIAL_FAILED
+            self._emit(kind, drill["text"], {"module": module})
 
     async def _standby_lacks(self, module: str, primary: str, *lists: str) -> str:
         """Ask `primary` what the standby would lack to run `module`, and return the first problem with its remedy.

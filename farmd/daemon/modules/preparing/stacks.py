@@ -4,25 +4,20 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import sys
 from collections.abc import Callable
-from typing import cast
 
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.findings.catalogue import stacks as findings
 from farmd.base.findings.catalogue.databases import STACK_DATA_ON_EACH_NODE
 from farmd.base.findings.finding import Finding
-from farmd.base.net.codec import to_json
 from farmd.base.terminal import printable
 from farmd.config import stacks
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import ModuleConfig
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
-from farmd.daemon.runtime.routes import ApiRoute
-from farmd.host import systemd, writes
+from farmd.host import systemd
 from farmd.model.cluster.nodes import Role
-from farmd.model.containers import ContainerNeeds, LackingData
 from farmd.modules.compose import layers, node_files, review
 from farmd.modules.compose.engine import ContainerEngine, name_of
 from farmd.modules.compose.images import lacking_images
@@ -42,7 +37,6 @@ class ComposeStacks(Controller):
         """`refuse_start` raises FarmError if the private ports of the named module are not guarded."""
         super().__init__(emit)
         self._refuse_start = refuse_start
-        self.routes = (ApiRoute("/v1/container-needs", "ContainerNeeds", _lacking, "POST", is_command=False),)
         self._config = config
         self._me = config.me.name
         modules = config.modules if config.me.role is Role.NODE else ()
@@ -67,7 +61,7 @@ class ComposeStacks(Controller):
                 found.append(findings.STACK_NOT_SET_UP(module=module.name, node=self._me, cause=cause))
         for module in self._modules:
             found += await self._examine(module)
-        former = sorted(await asyncio.to_thread(_stacks_here) - {module.name for module in self._modules})
+        former = sorted(await asyncio.to_thread(stacks.names_here) - {module.name for module in self._modules})
         for name in former:
             if cause := await self._remove(name):
                 found.append(findings.STACK_LEFT_OVER(stack=name, node=self._me, cause=cause))
@@ -129,18 +123,3 @@ class ComposeStacks(Controller):
         except FarmError as error:
             return error.cause
         return end.failure
-
-
-async def _lacking(body: ContainerNeeds) -> LackingData:
-    """Return which of the named images and paths this node lacks, and whether its engine can be used."""
-    if body.engine not in stacks.ENGINES:
-        raise findings.STACK_USAGE.error(subject="engine", cause="it is not known", step="Name docker or podman")
-    try:
-        return cast(LackingData, await writes.ask("farmd.modules.compose.needs", json.dumps(to_json(body))))
-    except TimeoutError:
-        return LackingData(engine_fault=f"{body.engine} does not answer", images=[], paths=[])
-
-
-def _stacks_here() -> set[str]:
-    """Return the names of the stacks of which this node has a release's folder."""
-    return {folder.parent.name for folder in stacks.ROOT.glob(f"*/{stacks.release_folder('').name}")}
