@@ -33,7 +33,7 @@ def outcome_of(answer):
 class Doors:
     """The API and the console are those of node1. Their callers are administrators on a client's machine."""
 
-    def __init__(self, site, folder):
+    def __init__(self, site, folder) -> None:
         self._site, self._cookies = site, str(folder / "cookies")
         self._url = f"https://{site.lab.plan.host('node1').addresses[0].ip}:4807"
         password = json.loads(site.run("node1", f"farmctl --json user add {ADMIN}"))["data"]["password"]
@@ -60,7 +60,7 @@ class Doors:
         path = path if node == "node1" else path.replace("/v1/", f"/v1/nodes/{node}/", 1)
         return outcome_of(self.call(CHANGES[change].method, path, body | (consent or {})))
 
-    def call(self, method, path, body=None):
+    def call(self, method, path, body=None) -> dict:
         sent = () if body is None else ("--data-binary", json.dumps(body))
         return json.loads(self._curl(path, "-X", method, "-H", self._token, *sent))
 
@@ -74,6 +74,10 @@ class Doors:
         assert ident, page
         risks = tuple(re.findall(r'data-code="([^"]+)" data-needs="(\w+)"', page))
         return Outcome(ident[1], tuple(re.findall(r'data-step="([^"]+)"', page)), risks)
+
+    def shows(self, path):
+        """Whether the console has a page at `path`."""
+        return self._curl(path, "-b", self._cookies, "-o", "/dev/null", "-w", "%{http_code}") == "200"
 
     def _post(self, path, form):
         jar = ("-b", self._cookies, "-c", self._cookies)

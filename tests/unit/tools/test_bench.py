@@ -10,6 +10,7 @@ from bench import figures
 from bench.failover import notice
 from bench.measure import BenchOutcome, measure, wait_until_idle
 from bench.suite import SUITE, SuiteEntry
+from bench.sweep import doors
 from farmd.lab.newcomers import Fate, Newcomer
 
 
@@ -21,6 +22,17 @@ def test_what_new_clients_noticed_is_summed_up() -> None:
     assert found["waits"] == [1, 0, 1, 0, 1]
     assert (found["clients"], found["refused"], found["lost"], found["resent"]) == (5, 1, 1, 1)
     assert (found["p50_ms"], found["max_ms"]) == (250.0, 1030.0)
+
+
+def test_the_sweep_names_what_grows_too_fast_is_a_slow_page_or_loses_its_answer():
+    usual = {"init": 5, "deploy": 1, "remove": 1, "page /": 0.5, "API /v1/support": 5, "API /v1/blocks": 0.1}
+    tenfold = {"deploy": 12, "remove": 12.5, "page /": 1.5, "API /v1/support": 6}
+
+    assert list(doors.missed_goals({"usual": usual, "tenfold": tenfold})) == [
+        "remove grows from 1 s to 12.5 s",
+        "page / takes 1.5 s",
+        "API /v1/blocks has no answer at the tenfold size",
+    ]
 
 
 @pytest.mark.parametrize("bench", SUITE, ids=lambda bench: bench.name)
