@@ -37,16 +37,16 @@ from farmd.model.runtime.events import EventType, ModuleEventType
 from farmd.modules.machine import ModuleState, Readiness, WaitReason
 from farmd.modules.outside import EmitWithCause
 from farmd.modules.supervisor import ModuleSupervisor
-
-if TYPE_CHECKING:
-    from farmd.daemon.modules.agents import OcfAgents
-    from farmd.daemon.modules.on_mirrors.pair import PrimaryStandby
 from farmd.modules.takeover.colocation import Colocation
 from farmd.modules.takeover.placement import Placement
 from farmd.modules.takeover.preference import STEP_DOWN, Preference
 from farmd.modules.takeover.single_owner import OwnerSeen, SingleOwner
 from farmd.modules.workers import ASIDE_S
 from farmd.status.stories.book import FORMER_OWNERS
+
+if TYPE_CHECKING:
+    from farmd.daemon.modules.agents import OcfAgents
+    from farmd.daemon.modules.on_mirrors.pair import PrimaryStandby
 
 _ANSWER_S = 0.25
 """An engine that works answers sooner."""
