@@ -67,7 +67,7 @@ def secrets_file(name: str, state_dir: Path = DEFAULT_STATE_DIR) -> Path:
     return state_dir / "secrets" / f"{name}.env"
 
 
-def worker_check(name: str) -> str:
+def worker_check_prefix(name: str) -> str:
     """Return how the names of the checks begin that watch the application's workers."""
     return f"service.{unit(name, 'worker-')}"
 

@@ -409,7 +409,7 @@ def _await_workers(cluster: Clients, name: str) -> Steps[None]:
     module, nodes = layout.jobs_module(name), living_nodes(cluster)
     seen_s: dict[tuple[str | None, ...], float] = {}
     cause = "no node has started them"
-    worker_check = layout.worker_check(name)
+    worker_check = layout.worker_check_prefix(name)
 
     def runs_steadily() -> bool:
         """Return whether the same processes have passed all checks of the module on one node for `_STAYS_S`."""

@@ -29,7 +29,8 @@ from farmd.model.rolling import CHECK_S, DRAIN_S, START_S
 from farmd.modules.apps import layout
 
 _SETTLE_S = 2.0
-"""A worker has no page to ask. One that cannot use its secrets gets so long to end."""
+"""A process that cannot use its secrets gets so long to end: on the first node, where it may answer its page before it
+needs them, and wherever a worker runs, which has no page to ask."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,7 +156,7 @@ class _SecretTrial:
             for module in self._modules(node):
                 if module["trouble"]:
                     yield from restart_on(self._roll, node, module["name"], "start", self._start_s, is_result=False)
-            if self._has_workers(node):
+            if node == self._tried[0] or self._has_workers(node):
                 clock.sleep(_SETTLE_S)
             yield from self._roll.check(node)
         except FarmError as error:
@@ -167,7 +168,7 @@ class _SecretTrial:
 
     def _has_workers(self, node: str) -> bool:
         checks = (check["resource"] for module in self._modules(node) for check in module["checks"])
-        return any(check.startswith(layout.worker_check(self._application)) for check in checks)
+        return any(check.startswith(layout.worker_check_prefix(self._application)) for check in checks)
 
     def _modules(self, node: str) -> list[ModuleData]:
         modules = []

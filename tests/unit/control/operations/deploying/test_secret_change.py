@@ -97,13 +97,13 @@ def change():
     run(conducted("secret", ORDER, Clients(Path()), "a"))
 
 
-def test_only_a_node_with_a_worker_waits_whether_that_ends(nodes, monkeypatch):
+def test_the_first_node_and_each_with_a_worker_wait_whether_a_process_ends(nodes, monkeypatch):
     nodes["c"].check = "service.farm-app-shop@worker-mail"
     monkeypatch.setattr(secret_change, "clock", SimpleNamespace(sleep=lambda _: nodes["a"].log.append("wait")))
 
     change()
 
-    assert nodes["a"].log == ["b restart new", "c restart new", "wait", "a restart new", "commit new"]
+    assert nodes["a"].log == ["b restart new", "wait", "c restart new", "wait", "a restart new", "commit new"]
 
 
 def test_each_node_restarts_without_clients_and_the_commit_comes_last(nodes):
