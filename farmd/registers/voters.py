@@ -11,6 +11,7 @@ import json
 import random
 import secrets
 import ssl
+import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 
@@ -66,7 +67,7 @@ class VoterConnections:
                 while not caller.done:
                     await self._round(caller)
         except TimeoutError:
-            why = "; ".join(f"{line.address}: {line.failure or line.standing}" for line in self._lines)
+            why = "; ".join(f"{line.address}: {line.standing()}" for line in self._lines)
             if len(self._lines) == 1:  # It is the witness of a mirror without a cluster.
                 kind = WITNESS_HAS_OTHER_KEYS if self._lines[0].has_other_keys else WITNESS_SILENT
                 raise kind.error(cause=why) from None
@@ -133,11 +134,17 @@ class _VoterConnection:
         """Why the last question has no answer."""
         self.has_other_keys = False
         """The last attempt to connect has failed at the voter's certificate."""
-        self.standing = "answers"
-        """The words for this voter in an error message, if it has answered the last question."""
+        self._standing = ""
+        """The words for this voter if it has answered the last question that has ended."""
+        self._asked_s = 0.0
         self._place, self._tls, self._server_name = place, tls, server_name
         self._free = asyncio.Lock()
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
+
+    def standing(self) -> str:
+        """Return the words for this voter in an error. A question that has only just left says nothing against it."""
+        is_due = time.monotonic() - self._asked_s > _ROUND_S
+        return self.failure if not self._standing or (self.failure and is_due) else self._standing
 
     async def ask(self, ask: VoterAsk) -> tuple[NodeId, VoterAnswer | None]:
         """Send `ask` to the voter, and return the voter's id with its answer; None for the answer if it fails.
@@ -147,17 +154,18 @@ class _VoterConnection:
         async with self._free:
             while True:
                 was_open = self._streams is not None
-                self.failure = self.failure or "no answer"
+                if not self.failure:
+                    self.failure, self._asked_s = "no answer", time.monotonic()
                 try:
                     answer = read_answer(ask, await self._talk(ask_data(ask)))
                     self.failure, self.has_other_keys = "", False
-                    self.standing = "answers, but is new and does not count yet" if answer.forgot else "answers"
+                    self._standing = "answers, but is new and does not count yet" if answer.forgot else "answers"
                     return self.voter, answer
                 except (OSError, FarmError, ValueError, LookupError, TypeError) as error:
                     await self.close()
                     if not was_open:  # Else the voter may have closed an idle connection: connect again.
                         self.failure = error.cause if isinstance(error, FarmError) else reason(error)
-                        self.has_other_keys = isinstance(error, ssl.SSLCertVerificationError)
+                        self._standing, self.has_other_keys = "", isinstance(error, ssl.SSLCertVerificationError)
                         return self.voter, None
                 except asyncio.CancelledError:
                     self._hang_up()

@@ -186,13 +186,18 @@ async def test_a_voter_with_a_slow_disk_still_makes_a_majority(folder: Path, mon
         assert await asyncio.to_thread(store.swap, NAME, StoredValue(), b"first") is not None
 
 
-async def test_a_new_voter_is_said_not_to_count_yet(folder: Path) -> None:
-    """Else people read that two of three voters answer, and that these are no majority."""
+async def test_a_new_voter_is_said_not_to_count_yet(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Else people read that two of three voters answer, and that these are no majority.
 
+    The time ends while a question is under way, which must not make its voter a silent one.
+    """
+    monkeypatch.setattr("farmd.registers.voters._ROUND_S", 60)  # However busy the machine is.
     _disk(folder, NodeId(1)).forget(frozenset({ALL}))
     async with _asking(folder, NodeId(1), NodeId(2)) as (voters, _):
+        for voter in ALL:
+            await voters.failure_of(voter, within_s=60)
         with raises_variant(NO_MAJORITY_ANSWERS) as caught:
-            await voters.carry_out(Change(NAME, None, b"", random_bits))
+            await voters.carry_out(Change(NAME, None, b"", random_bits), within_s=0)
     assert re.search(r"answers, but is new and does not count yet; \S+: answers;", caught.value.values["cause"])
     part = _daemon_part(folder, {})
     assert [one["code"] for one in (await part.show()).problems] == ["voter-is-new"]
