@@ -18,6 +18,7 @@ ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 HOME = Path("/usr/lib/farmd")
 PYTHON = HOME / "bin/python3"
 LIBRARIES = HOME / f"lib/python{PYTHONS[0]}/site-packages"
+STARTUP_FILE = LIBRARIES / "farmd.pth"
 SHARED = Path("/usr/share/farmd")
 NEEDRESTART = Path("/etc/needrestart/conf.d/farmd.conf")
 DPKG_HOOKS = Path("/etc/dpkg/dpkg.cfg.d/farmd")
@@ -38,6 +39,7 @@ FILES = {
     HOME / "reload-php-fpm": _HERE / "scripts/reload-php-fpm",
     HOME / "around-dpkg": _HERE / "scripts/around-dpkg",
     SHARED / "fail2ban/farmd.conf": _HERE / "conf/fail2ban.conf",
+    STARTUP_FILE: _HERE / "conf/farmd.pth",
     DPKG_HOOKS: _HERE / "conf/dpkg.cfg",
     NEEDRESTART: _HERE / "conf/needrestart.conf",
 }
@@ -67,7 +69,7 @@ def write_installed_kind(root: Path, kind: Kind) -> None:
 
 
 def files() -> dict[Path, Path]:
-    """Map the installed path of each of farmd's files outside `LIBRARIES` to its source."""
+    """Map the installed path of each of farmd's files, except its libraries, to its source."""
     return FILES | {Path("/usr/lib/systemd/system", unit.name): unit for unit in sorted(_HERE.glob("units/*"))}
 
 

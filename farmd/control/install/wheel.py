@@ -88,6 +88,7 @@ def install() -> str:
             layout.write_installed_kind(_ROOT, Kind.WHEEL)
             _copy_libraries(new)
             layout.write(_ROOT, interpreter, (_PYTHON,))
+            shutil.copy(layout.STARTUP_FILE, new)
             layout.LIBRARIES.rename(old)
             new.rename(layout.LIBRARIES)
             shutil.rmtree(old)

@@ -47,10 +47,10 @@ drop_bytecode() {
     find "$home/lib" -name __pycache__ -prune -exec rm -rf {} + || true
 }
 
-# The units may not write bytecode, and would compile at each start. Nothing here uses Pygments' 300 languages.
+# The units may not write bytecode, and would compile at each start.
 compile_bytecode() {
     drop_bytecode
-    "$python" -I -m compileall -q -j 0 -x /pygments/lexers/ "$home/lib"
+    "$python" -I -m farmd.control.install.bytecode "$home/lib"
 }
 
 configure() {
