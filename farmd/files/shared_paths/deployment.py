@@ -179,7 +179,15 @@ class ReleaseJob:
                 release = files.release(base, self._site, owner, left_out)
                 return with_confined_mark(without_data(release), base) if tree.has_app_file else release
 
-            manifest = self._all.transaction.record(tree, source, read)
+            # A finished release is read once, for its build. The job that deploys it takes what was built.
+            reading = source, source.stat().st_ctime_ns, owner, base.text()
+            root, tree.recorded = tree.recorded.get(reading), {}
+            if root and root in (base.text(), tree.store.built_root) and not self._request.only_builds:
+                manifest = Manifest.from_text(tree.store.packs, root)
+            else:
+                manifest = self._all.transaction.record(tree, source, read)
+            if self._request.only_builds and self._request.is_exact:
+                tree.recorded = {reading: manifest.text()}
             changes = manifest.changes_since(base)
         report_changes(self._all.report, tree, changes, is_first=False)
         return manifest, changes

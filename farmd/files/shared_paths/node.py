@@ -7,7 +7,7 @@ import os
 import shutil
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -113,6 +113,8 @@ class SharedTree:
     """When to look for these three again, by `time.monotonic`."""
     refused: list[str] = field(default_factory=list)
     """Where the application's live release was not allowed to write."""
+    recorded: dict[Hashable, str] = field(default_factory=dict)
+    """The root of the finished release that the last job has read for a build, by all that its reading depends on."""
 
     def forget_survey(self) -> None:
         """Drop what is known of the application's data, because another release comes. It is looked for again soon."""

@@ -243,6 +243,8 @@ class Transaction:
                     _plan_changes(plan, old, deployed, keeps_additions=keeps_additions or is_application)
                     self._stage(plan, may_overwrite=may_overwrite or is_application, is_first=old is None)
                 plan.tree.store.packs.finish()
+                if only_builds:
+                    plan.tree.store.keep_built(plan.manifest)
                 _flush_own(plan, is_first=old is None)
                 self._find_loads(plan)
                 if plan.tree.config.engine:

@@ -109,12 +109,14 @@ class PathStore:
         self.packs = Packs(self.folder, seed)
         self.has_garbage = True
         """`prune` may find something."""
+        self.built_root = ""
+        """The `Manifest.text` of the release that was built last. It may be no version yet, but its blobs stay."""
         self._is_loaded = False
 
     def settle(self) -> None:
         """Create and load the store if need be, and drop the blobs that no commit has taken."""
         if not self.folder.is_dir():
-            self._is_loaded = False
+            self._is_loaded, self.built_root = False, ""
             self.folder.mkdir(0o700, parents=True)
             sync_folder(self.folder.parent)
         if not self._is_loaded:
@@ -130,8 +132,15 @@ class PathStore:
         """Return whether the store has the current version of `record`, judged by its root blob."""
         return bool(record.roots) and self.manifest(record, record.version).root.data in self.packs
 
+    def keep_built(self, release: Manifest) -> None:
+        """Keep the blobs of `release` until another is built, so that its deployment neither reads nor sends them."""
+        self.packs.commit()
+        self.has_garbage |= bool(self.built_root)
+        self.built_root = release.text()
+
     def prune(self, record: PathRecord) -> None:
-        """Free the blobs that no version in `record` needs. This reads the listings of all those versions."""
+        """Free the blobs that neither a version in `record` nor the last build needs. This reads all their listings."""
         if self.has_garbage and record.version:
             self.has_garbage = False
-            self.packs.retain(set(blobs_of(self.manifest(record, version) for version in record.history)))
+            roots = filter(None, (*record.roots, self.built_root))
+            self.packs.retain(set(blobs_of(Manifest.from_text(self.packs, root) for root in roots)))

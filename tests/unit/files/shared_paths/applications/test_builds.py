@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Real sync agents build each release beside the live one, and keep the builds for the way back."""
 
+import shutil
 import threading
 
 import pytest
@@ -83,6 +84,46 @@ def test_no_lock_is_held_during_a_build_and_the_deployment_then_takes_it(shop):
 
     assert sorted(building.until("built")["folders"]) == ["node1", "node2"]
     assert (Deploying(shop.first, shop.source).end("commit"), len(shop.builds)) == (None, 2)
+
+
+def build(shop, page):
+    write(shop.source, "farm-app.toml", APP)
+    write(shop.source, "page", page)
+    building = Deploying(shop.first, shop.source, only_builds=True, is_exact=True)
+    building.until("built")
+    for agent in shop.cluster.agents:
+        agent.poll()
+
+
+def test_a_deployment_neither_reads_nor_sends_again_what_was_built(shop):
+    deploy(shop, "one")
+    build(shop, "dropped")
+    build(shop, "built")
+    (shop.source / "page").write_text("too late")
+
+    deploying = Deploying(shop.first, shop.source, is_exact=True)
+
+    assert (deploying.until("received")["bytes"], deploying.end("commit")) == (0, None)
+    assert {(agent.site / "page").read_text() for agent in shop.cluster.agents} == {"built"}
+    assert [pack for pack in shop.first.home.rglob("*.pack") if b"dropped" in pack.read_bytes()] == []
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+def test_a_built_release_is_read_again_after_a_restart_or_the_loss_of_the_store(shop, is_restarted):
+    deploy(shop, "one")
+    build(shop, "built")
+    if is_restarted:
+        shop.first.stop()
+        shop.first.start()
+        shop.cluster.view(*shop.cluster.agents)
+    else:
+        shutil.rmtree((tree := shop.first.node.trees["site"]).store.folder)
+        shop.first.node.tidy(tree)
+    shop.first.upkeep.follow_others()
+    shop.first.poll()
+
+    assert Deploying(shop.first, shop.source, is_exact=True).end("commit") is None
+    assert {(agent.site / "page").read_text() for agent in shop.cluster.agents} == {"built"}
 
 
 def test_sessions_go_along_and_what_was_compiled_stays_with_its_build(shop):
