@@ -203,7 +203,11 @@ def _peer_port_examiner(session: Session, node: str, ports: Sequence[int], peers
 
     def examine(opens: bool) -> FirewallData:
         """Check the ports for each peer, open them if `opens` is true, and merge the reports into one."""
-        reports = [_node_examiner(session, node, [f"{port}/tcp" for port in ports], peer)(opens) for peer in peers]
+        reports = []
+        for peer in peers:
+            reports.append(_node_examiner(session, node, [f"{port}/tcp" for port in ports], peer)(opens))
+            if not reports[-1]["firewall"]:  # Each look starts a process on the node.
+                break
         data = max(reports, key=lambda report: len(report["closed"])).copy()
         data["closed"] = [opening for report in reports for opening in report["closed"]]
         return data
