@@ -45,6 +45,7 @@ from farmd.files.shared_paths.changes import (
     staying,
     whole,
 )
+from farmd.files.shared_paths.cloning import clone_blocks
 from farmd.files.shared_paths.comparing import compare
 from farmd.files.shared_paths.deployed import deployed_in, untouched_changes, without
 from farmd.files.shared_paths.node import SharedTree, SyncNode, SyncWork
@@ -321,6 +322,8 @@ class Transaction:
         node.clear_stage(tree)
         if plan.todo:
             files = node.extractor(tree, plan.manifest, _ByteCounter(self._report, tree.path).count)
+            if plan.old:
+                files.begin_file = partial(clone_blocks, tree.live.real, plan.old, node.ledger[tree.path].since_ns)
             renames = tree.stage.build(plan.todo, files, has_clients=plan.site is None)
             if renames > 1 and plan.site is None:
                 self._report("piecewise", path=tree.path, count=renames)

@@ -6,7 +6,7 @@ from __future__ import annotations
 import os
 import stat
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -25,6 +25,7 @@ from farmd.files.shared_paths.version_store.manifest import (
     ManifestEntry,
     OwnerNames,
 )
+from farmd.files.shared_paths.version_store.packs import Digest
 
 _ZEROS = bytes(BLOCK_BYTES)
 
@@ -50,6 +51,8 @@ class TreeExtractor:
         self._count = count
         self._owners = OwnerNames()
         self._linked: dict[str, str] = {}
+        self.begin_file: Callable[[str, int], Sequence[Digest]] = lambda _, __: ()
+        """Gets a new file's name and descriptor. It may give that some blocks, and returns their digests."""
 
     def give_permissions(self, root: Path, directories: Iterable[str]) -> None:
         """Give these `directories` of `root` the owner, mode and attributes that they have in the version."""
@@ -90,7 +93,7 @@ class TreeExtractor:
                 elif not (inherits or entry.extended or entry.inode or entry.size > BLOCK_BYTES):
                     plain.append(last)
                 elif not (entry.inode and self._link(root, parent, name, entry)):
-                    self._make_file(parent, last, entry)
+                    self._make_file(parent, name, entry)
             make_plain(parent, (self._plain(last, listing[last]) for last in plain))
         return directories
 
@@ -112,15 +115,17 @@ class TreeExtractor:
                 return True
         return False
 
-    def _make_file(self, parent: int, last: str, entry: ManifestEntry) -> None:
-        """Write the regular file `entry` as `last` in the open directory `parent`, with holes for blocks of zeros."""
-        with scoped(os.open(last, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=parent)) as fd:
+    def _make_file(self, parent: int, name: str, entry: ManifestEntry) -> None:
+        """Write the regular file `entry` into `parent`, the open directory of `name`. Blocks of zeros stay holes."""
+        with scoped(os.open(os.path.basename(name), os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=parent)) as fd:
+            present = iter(self.begin_file(name, fd) if entry.size > BLOCK_BYTES else ())
             offset = 0
             for digest in self.version.blocks(entry):
-                block = self.version.packs.get(digest)
-                if block != _ZEROS:  # Else it stays a hole.
-                    write_all(fd, block, offset)
-                self._count(len(block))
+                if digest != (earlier := next(present, None)):
+                    block = self.version.packs.get(digest)
+                    if block != _ZEROS or earlier:
+                        write_all(fd, block, offset)
+                    self._count(len(block))
                 offset += BLOCK_BYTES
                 if not offset % trees.WRITE_BEHIND_BYTES:
                     trees.begin_flush(fd)
