@@ -45,8 +45,8 @@ class Database:
         """Fill an empty folder."""
         initdb = postgres_programs() / "initdb"
         as_postgres(initdb, "-D", _own_folder(self._data), "-A", "trust", "--no-instructions", "--no-sync")
-        with self._running():
-            self._call("pgbench", "-i", "-q", "-s", str(self._load.scale))
+        with self.running():
+            self.call("pgbench", "-i", "-q", "-s", str(self._load.scale))
 
     def add_standby(self, folder: Path, *, tls: bool, link: tuple[str, str] | None = None) -> None:
         """Stream to a standby in `folder` over TCP. A commit waits until the standby has it on disk."""
@@ -71,18 +71,19 @@ class Database:
         """TPC-B and a bulk insert, from a warm page cache: a mount has its own, and some hosts reclaim idle pages."""
         for file in filter(Path.is_file, (self._data / "base").rglob("*")):
             file.read_bytes()
-        with self._running():
+        with self.running():
             for count in clients:
-                said = self._call("pgbench", "-c", str(count), "-j", "1", "-T", str(seconds), "-n")
+                said = self.call("pgbench", "-c", str(count), "-j", "1", "-T", str(seconds), "-n")
                 tps = next(line for line in said.splitlines() if line.startswith("tps")).split()[2]
                 into[f"pgbench {count} tps"].append(float(tps))
-            self._call("psql", "-c", "create table if not exists bulk (n int, t char(100))", "-c", "truncate bulk")
+            self.call("psql", "-c", "create table if not exists bulk (n int, t char(100))", "-c", "truncate bulk")
             insert = ("-c", f"insert into bulk select n, n from generate_series(1, {BULK_ROWS}) n")
-            said = self._call("psql", "-c", "\\timing", *insert * 3)
+            said = self.call("psql", "-c", "\\timing", *insert * 3)
             into["bulk ms"].append(statistics.median(map(float, re.findall(r"Time: ([\d.]+) ms", said))))
 
     @contextmanager
-    def _running(self) -> Iterator[None]:
+    def running(self) -> Iterator[None]:
+        """Run the server, and its standby, during a block."""
         buffers, standby = self._load.shared_buffers, self._standby
         with postgres(self._data, self._sockets, buffers, self._address):
             if standby is None:
@@ -90,8 +91,9 @@ class Database:
                 return
             with postgres(standby / "data", standby, buffers):
                 # This commit returns when the standby has caught up.
-                self._call("psql", "-c", "update pgbench_branches set bbalance = bbalance")
+                self.call("psql", "-c", "update pgbench_branches set bbalance = bbalance")
                 yield
 
-    def _call(self, program: str, *options: str) -> str:
-        return as_postgres(postgres_programs() / program, "-h", self._sockets, *options, "postgres", timeout_s=40)
+    def call(self, program: str, *options: str, database: str = "postgres") -> str:
+        """Return the output of one of PostgreSQL's clients."""
+        return as_postgres(postgres_programs() / program, "-h", self._sockets, *options, database, timeout_s=300)

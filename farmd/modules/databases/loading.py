@@ -47,7 +47,7 @@ _OPTIONS = {
     Product.POSTGRESQL: ("-XAtqw", "-F", "\t", "-v", "ON_ERROR_STOP=1", "-v", "VERBOSITY=terse", "-f", "-"),
     Product.MARIADB: ("--binary-mode", "--batch", "--skip-column-names", "--max-allowed-packet=1G"),
 }
-_PG_OPTIONS = "-c synchronous_commit=off -c client_min_messages=error -c maintenance_work_mem=256MB"
+PG_OPTIONS = "-c synchronous_commit=off -c client_min_messages=error -c maintenance_work_mem=256MB"
 """Nothing depends on these commits until the database gets its name, and that commit waits for all before it."""
 
 
@@ -127,7 +127,7 @@ def _load(job: DatabaseJob, lines: Iterable[bytes], progress: Callable[[int], st
     assert job.login is not None
     product = job.database.product
     argv, variables = client_command(job.database, job.login, job.target)
-    options = _as_application(job, variables | {"PGOPTIONS": _PG_OPTIONS})
+    options = _as_application(job, variables | {"PGOPTIONS": PG_OPTIONS})
     sent, told_s = 0, time.monotonic()
     with tempfile.TemporaryFile() as errors, tempfile.TemporaryFile() as output:
         options |= {"stdin": subprocess.PIPE, "stdout": output, "stderr": errors}

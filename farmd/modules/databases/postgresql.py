@@ -20,9 +20,10 @@ _MARK = "made by farmd"
 _ASK_S = 600.0
 _SCRAM_ROUNDS = 4096
 _REPLACE_FILE = 'umask 027; cat >"$1.new"; sync "$1.new"; mv "$1.new" "$1"; sync "$(dirname "$1")"'
-_COPY = """\
+COPY_DATABASE = """\
 SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '{source}';
 SELECT format('CREATE DATABASE %I TEMPLATE %I OWNER %I', '{target}', datname, pg_get_userbyid(datdba))
+    || CASE WHEN current_setting('server_version_num')::int >= 150000 THEN ' STRATEGY FILE_COPY' ELSE '' END
     FROM pg_database WHERE datname = '{source}' \\gexec
 REVOKE ALL ON DATABASE "{target}" FROM PUBLIC;
 SELECT format('GRANT %s ON DATABASE %I TO %s', privilege_type, '{target}',
@@ -31,6 +32,7 @@ SELECT format('GRANT %s ON DATABASE %I TO %s', privilege_type, '{target}',
 INSERT INTO pg_db_role_setting SELECT new.oid, setrole, setconfig FROM pg_db_role_setting, pg_database old,
     pg_database new WHERE setdatabase = old.oid AND old.datname = '{source}' AND new.datname = '{target}'
 """
+"""From version 15 on, the default is to write each page alone, and to the log too. A mirror is faster with files."""
 _GRANT_READING = """\
 GRANT CONNECT ON DATABASE "{name}" TO "{reader}";
 ALTER ROLE "{reader}" SET default_transaction_read_only = on;
@@ -126,7 +128,7 @@ class PostgreSql(SqlServer):
         if not self._ask(f"SELECT 1 FROM pg_database WHERE datname = '{source}'"):
             raise findings.NO_SUCH_DATABASE.error(application=self._job.application, what=f"database {source}")
         self.drop(target)
-        self._ask(_COPY.format(source=source, target=target), within_s=None)
+        self._ask(COPY_DATABASE.format(source=source, target=target), within_s=None)
 
     def put_back(self, copy: str, name: str) -> None:
         """Only rename both, because visitors wait. Dropping a database would take a checkpoint."""
@@ -135,11 +137,11 @@ class PostgreSql(SqlServer):
             self.move(copy, name)
 
     def room_for_copy(self) -> tuple[int, Path]:
-        """Return twice their size: the copy also passes through the write-ahead log."""
+        """Return their size, and the data directory."""
         (size,) = self._ask(
             f"SELECT sum(pg_database_size(oid)) FROM pg_database WHERE datname IN ({_texts(self._names)})"
         )
-        return 2 * int(size or 0), Path(os.readlink(self._process / "cwd"))
+        return int(size or 0), Path(os.readlink(self._process / "cwd"))
 
     def admit_reader(self, password: str) -> None:
         """Grant only reading. A setting would not do: Go's driver, for one, begins each transaction as READ WRITE."""
