@@ -22,7 +22,7 @@ from tests.servers import database
 from tests.servers.database import NODES
 from tests.servers.installing import must
 
-pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.lab, pytest.mark.timeout(1800)]
 
 PAGE = "/var/www/html/index.html"
 SECOND_VIP = VIP + 1

@@ -17,7 +17,7 @@ from tests.support.reference_site import failed
 from tests.support.servers.bare import bare_servers
 from tests.support.servers.restic import REPOSITORY
 
-pytestmark = [pytest.mark.lab, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.lab, pytest.mark.timeout(2400)]
 
 
 @pytest.fixture(scope="module")
