@@ -61,13 +61,13 @@ def main() -> int:
             for case, (_, database) in made.items():
                 copy.write_text(_COPIES[case])
                 turns[case].append(turn(database, dump, copy))
-    rows = []
+    rows = {}
     for work in ("import", "copy"):
         ours, theirs = ([seconds[work] for seconds in turns[case]] for case in _COPIES)
         ratios = [mine / other for mine, other in zip(ours, theirs, strict=True)]
-        rows.append((work, *(round(statistics.median(series), 2) for series in (ours, theirs, ratios))))
-    print(table(("", "mirror, s", "standby, s", "ratio"), rows))
-    return int(any(row[-1] > _GOAL for row in rows))
+        rows[work] = [round(statistics.median(series), 2) for series in (ours, theirs, ratios)]
+    print(table(("", "mirror, s", "standby, s", "ratio"), [(work, *row) for work, row in rows.items()]))
+    return int(any(ratio > _GOAL for *_, ratio in rows.values()))
 
 
 if __name__ == "__main__":
