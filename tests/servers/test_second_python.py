@@ -36,6 +36,13 @@ def test_init_and_join_form_a_farm_that_serves(lab: Lab) -> None:
     assert must(lab, "node1", "/usr/lib/farmd/bin/python3 --version").startswith("Python 3.13.")
 
 
+def test_the_installation_has_compiled_the_methods_of_dataclasses(lab: Lab) -> None:
+    hook = 'sys.addaudithook(lambda event, values: event == "compile" and print(values[0]))'
+    compiled = must(lab, "node1", f"/usr/lib/farmd/bin/python3 -I -c 'import sys; {hook}; import farmd.client'")
+
+    assert "def __init__" not in compiled
+
+
 def test_a_mirror_replicates_and_what_was_flushed_outlives_a_power_cut(lab: Lab) -> None:
     """Only a whole server has the limits of the mirror's unit, and other services with mount namespaces."""
     for node in NODES:

@@ -49,6 +49,7 @@ PURE = ("cluster.protocol", "cluster.balancing", "mirror.protocol", "status.traf
 
 UNCALLED = {
     "check_invariants": "the simulators look into the shipped core with it",
+    "use_stored_methods": "farmd.pth calls it when Python starts on a server",
 }
 """Public functions without a caller in the product, and why they are there."""
 

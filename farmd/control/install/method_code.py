@@ -17,7 +17,7 @@ SUFFIX = ".methods"
 """A module's file with this code is named like its bytecode, and then this."""
 
 
-def use() -> None:
+def use_stored_methods() -> None:
     """Have the dataclasses of this process take their methods from the files that `bytecode` has written."""
     compile_by(lambda bytecode_file, source: _stored(bytecode_file).get(source) or compiled(source))
 
