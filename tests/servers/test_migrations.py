@@ -144,6 +144,22 @@ def test_a_release_that_migrates_and_does_not_start_goes_back_with_its_data(lab,
     assert (book.last_change()["is_rejected"], book.last_change()["has_migration"]) == (True, False)
 
 
+def test_a_large_database_is_copied_by_its_files_and_goes_back_whole(lab):
+    book = book_on(lab)
+
+    def ask(sql):
+        return book.must(f'farmctl module shell {book.name} -- -Atc "{sql}"').strip()
+
+    ask("CREATE TABLE ballast AS SELECT repeat('x', 1000) FROM generate_series(1, 150000)")
+    before, position = book.served(), ask("SELECT pg_current_wal_lsn()")
+
+    error, steps = book.deploy(renames=True, web=BROKEN)
+
+    assert (error, "restore" in steps, book.served()) == ("release-fails-with-data", True, before)
+    assert ask(f"SELECT count(*), pg_current_wal_lsn() - '{position}' < 50e6 FROM ballast") == "150000|t"
+    ask("DROP TABLE ballast")
+
+
 @on_each_store
 def test_a_rollback_across_it_needs_consent_and_keeps_the_replaced_data(lab, store):
     book, rollback = book_on(lab, store), f"rollback release {NAMES[store]} --yes"

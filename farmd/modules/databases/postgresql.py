@@ -23,7 +23,9 @@ _REPLACE_FILE = 'umask 027; cat >"$1.new"; sync "$1.new"; mv "$1.new" "$1"; sync
 COPY_DATABASE = """\
 SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '{source}';
 SELECT format('CREATE DATABASE %I TEMPLATE %I OWNER %I', '{target}', datname, pg_get_userbyid(datdba))
-    || CASE WHEN current_setting('server_version_num')::int >= 150000 THEN ' STRATEGY FILE_COPY' ELSE '' END
+    || CASE WHEN current_setting('server_version_num')::int >= 150000
+        AND pg_database_size(oid) > pg_size_bytes(current_setting('shared_buffers'))
+        THEN ' STRATEGY FILE_COPY' ELSE '' END
     FROM pg_database WHERE datname = '{source}' \\gexec
 REVOKE ALL ON DATABASE "{target}" FROM PUBLIC;
 SELECT format('GRANT %s ON DATABASE %I TO %s', privilege_type, '{target}',
@@ -32,7 +34,9 @@ SELECT format('GRANT %s ON DATABASE %I TO %s', privilege_type, '{target}',
 INSERT INTO pg_db_role_setting SELECT new.oid, setrole, setconfig FROM pg_db_role_setting, pg_database old,
     pg_database new WHERE setdatabase = old.oid AND old.datname = '{source}' AND new.datname = '{target}'
 """
-"""From version 15 on, the default is to write each page alone, and to the log too. A mirror is faster with files."""
+"""From version 15 on, the default is to write each page alone, and to the log too. A mirror is faster with files.
+
+That takes a checkpoint, which may write all buffers of the server. So a smaller database keeps the default."""
 _GRANT_READING = """\
 GRANT CONNECT ON DATABASE "{name}" TO "{reader}";
 ALTER ROLE "{reader}" SET default_transaction_read_only = on;
@@ -137,11 +141,11 @@ class PostgreSql(SqlServer):
             self.move(copy, name)
 
     def room_for_copy(self) -> tuple[int, Path]:
-        """Return their size, and the data directory."""
+        """Return twice their size: the copy may also pass through the write-ahead log."""
         (size,) = self._ask(
             f"SELECT sum(pg_database_size(oid)) FROM pg_database WHERE datname IN ({_texts(self._names)})"
         )
-        return int(size or 0), Path(os.readlink(self._process / "cwd"))
+        return 2 * int(size or 0), Path(os.readlink(self._process / "cwd"))
 
     def admit_reader(self, password: str) -> None:
         """Grant only reading. A setting would not do: Go's driver, for one, begins each transaction as READ WRITE."""
