@@ -22,7 +22,7 @@ MakeServers = Callable[..., Lab]
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """An upgrade of three whole servers alone may take ten minutes on a busy machine."""
     for item in items:
-        if item.path.parent == Path(__file__).parent:
+        if item.path.parent == Path(__file__).parent and not item.get_closest_marker("timeout"):
             item.add_marker(pytest.mark.timeout(1200))
 
 

@@ -16,7 +16,7 @@ from tests.servers.database import NODES, PAIR, add_module, committing_clients, 
 from tests.servers.documents import recipe
 from tests.support.servers.restic import EXPORT, GUIDE, PACKAGES, REPOSITORY, let_nodes_reach_the_backup_host, sh
 
-pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.lab
 
 MODULE_TOML = "/etc/farmd/modules/db/module.toml"
 SITE = 'services = ["nginx"]\n[[shared]]\npath = "/etc/site"\n'

@@ -14,7 +14,7 @@ from tests.servers import database
 from tests.servers.database import NODES, committing_clients, must, sql, under_pgbench
 from tests.support.servers.restic import sh
 
-pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.lab
 
 FARM_TOML, MODULE_TOML = "/etc/farmd/farm.toml", "/etc/farmd/modules/db/module.toml"
 BACKUP = """

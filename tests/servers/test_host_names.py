@@ -18,7 +18,7 @@ from tests.servers.documents import recipe
 from tests.servers.terminal import type_in
 from tests.support.authority import authority
 
-pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.lab
 
 PACKAGES = (
     *("certbot", "git", "haproxy", "postgresql", "nodejs", "npm"),

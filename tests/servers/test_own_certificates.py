@@ -20,7 +20,7 @@ from tests.support.apps.cluster import AS_INSTALLED, PACKAGES
 from tests.support.authority import authority
 from tests.support.host_certificates import buy
 
-pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.lab
 
 GUIDE = "how-to/proxy.md"
 NODES = ("node1", "node2", "node3")

@@ -35,7 +35,7 @@ from tests.support.proxied_site import (
 from tests.support.reference_site import failed, site_servers
 from tests.support.website import CODE, HTTPS_PORT, SITE_CONFIG, SITE_LOG, UNIT, release_files
 
-pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.lab
 
 RELEASES = (f"r{number}" for number in itertools.count(2))
 

@@ -25,7 +25,7 @@ from tests.support.reference_site import (
     share_changes,
 )
 
-pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.lab
 
 STREAMS = (RequestKind.WEBSOCKET, RequestKind.EVENTS)
 LEFT_OVER = "ss -Htnipo state connected exclude time-wait sport = :443"

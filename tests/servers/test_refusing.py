@@ -15,7 +15,7 @@ from tests.servers.documents import ROOT, blocks, recipe
 from tests.support.reference_site import MODULE_FILE, failed, share_changes, site_servers
 from tests.support.website import HTTPS_PORT
 
-pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.lab
 
 GUIDE = "how-to/block-clients.md"
 JAIL = """
