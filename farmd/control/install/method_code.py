@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Keeps the methods of dataclasses as bytecode. Without that, compiling them is a third of each process's start.
+"""Keeps the methods of dataclasses as bytecode. That saves each process about a fifth of its imports' time.
 
 `dataclasses` writes each method as source text, and gives that to `exec`. In farmd's own environment on a server,
 `farmd.pth` puts a look-up before that. The text is the key, so no entry can be outdated, and a missing one is compiled.

@@ -55,6 +55,10 @@ def test_a_changed_file_takes_only_the_room_of_its_changes_and_a_download_keeps_
         assert download.read() == FIRST
     assert (two.site / "films/large").read_bytes() == second
 
+    two.do("roll_back")
+
+    assert [(agent.site / "films/large").read_bytes() == FIRST for agent in cluster.agents] == [True, True]
+
 
 def test_what_was_written_to_the_live_file_does_not_get_into_the_next_version(cluster):
     one, two = cluster.agents
