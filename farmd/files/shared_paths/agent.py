@@ -64,6 +64,8 @@ class SyncAgent:
         self._upkeep = SyncUpkeep(self._node, partial(self._publish, {"type": ""}))
         self._jobs: dict[str, SyncJob] = {}
         self._turns: dict[str, SteeredTurns] = {}
+        self._awaited: set[str] = set()
+        """The jobs that must be over before this agent ends. A build may take long, and its operation repeats it."""
         self._progress = asyncio.Event()
         self._stop = asyncio.Event()
 
@@ -145,14 +147,9 @@ class SyncAgent:
                 return {**self._find_job(call.job), "steps": []}
             case calls.GetSyncHistory():
                 return call.reply({"versions": self._history(), "rejected": self._rejected()})
-            case calls.EndSyncAgent() if (
-                self._node.work in (SyncWork.NOTHING, SyncWork.LOOKING) and not self._runs_job()
-            ):
+            case calls.EndSyncAgent() if self._node.work in (SyncWork.NOTHING, SyncWork.LOOKING) and not self._awaited:
                 self._stop.set()
         return {}
-
-    def _runs_job(self) -> bool:
-        return not all(job["is_over"] for job in self._jobs.values())
 
     def _status(self, call: calls.GetSyncStatus) -> SyncStatus:
         """Store the view that farmd's `call` reports, and return the agent's status."""
@@ -211,12 +208,15 @@ class SyncAgent:
             self._upkeep.wake()
             self._upkeep.survey()
             job["is_over"] = True
+            self._awaited.discard(job["job"])
             self._loop.call_soon_threadsafe(self._progress.set)
 
         over = [name for name, old in self._jobs.items() if old["is_over"]]
         for name in over[:-_KEPT_JOBS]:
             del self._jobs[name]
         self._jobs[job["job"]] = job
+        if not request.only_builds:
+            self._awaited.add(job["job"])
         in_thread(run)
         return {**job, "steps": [], "is_over": False}
 

@@ -15,6 +15,7 @@ from typing import Any
 
 from farmd.base.errors import FarmError
 from farmd.base.findings.catalogue.migrations import REHEARSAL_FAILED
+from farmd.base.findings.catalogue.sync import NO_SUCH_SYNC_JOB, SYNC_UNREACHABLE
 from farmd.base.net.codec import from_json, to_json
 from farmd.base.phrases import counted
 from farmd.base.terminal import printable
@@ -33,6 +34,7 @@ from farmd.modules.databases.job import MigrationAction
 
 _SHOWN_BY_THE_SWITCH = ("changes", "left-out", "received", "rewinding", "migrated", "skipped")
 _MOST_CHANGES = 30
+_MOST_BUILDS = 5
 _CLONE_S = 4 * 3600.0
 _ANSWER_S = 20.0
 _POLL_S = 0.2
@@ -51,12 +53,23 @@ class Outlook:
 
 
 def build_release(cluster: Clients, release: ReleaseOrder) -> Steps[dict[str, str]]:
-    """Have all nodes build `release`, and return the folders by node; none if it is the live one. Raises FarmError."""
+    """Have all nodes build `release`, and return the folders by node; none if it is the live one. Raises FarmError.
+
+    Another change, such as a new application or member, may restart the sync agents. The build then begins again.
+    """
     wanted: dict[str, Any] = {name: getattr(release, name) for name in ("source", "owner", "version", "accept")}
-    job = FollowedJob(
-        cluster, release.action, release.paths or (), only_builds=True, is_exact=release.is_unpacked, **wanted
-    )
-    yield from (progress for progress in job.follow() if progress.step not in _SHOWN_BY_THE_SWITCH)
+    wanted |= {"only_builds": True, "is_exact": release.is_unpacked}
+    for repeats_left in reversed(range(_MOST_BUILDS)):
+        job = FollowedJob(cluster, release.action, release.paths or (), **wanted)
+        try:
+            yield from (progress for progress in job.follow() if progress.step not in _SHOWN_BY_THE_SWITCH)
+            break
+        except FarmError as error:
+            # A job without steps has reached no agent, and has tried that for long enough.
+            is_cut_off = NO_SUCH_SYNC_JOB.matches(error) or (SYNC_UNREACHABLE.matches(error) and job.steps)
+            if not (is_cut_off and repeats_left):
+                raise
+        yield Progress("build-again", "a sync agent has restarted, so the build begins again", kind="remark")
     return next((step["values"]["folders"] for step in job.steps if step["step"] == "built"), {})
 
 
