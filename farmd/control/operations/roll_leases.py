@@ -14,7 +14,7 @@ from farmd.base.findings.catalogue.rolling import ROLL_LAPSED
 from farmd.client import Answer, Client
 from farmd.control.operations import clock
 from farmd.control.operations.clients import Clients
-from farmd.control.operations.progress import is_unreached, retry
+from farmd.control.operations.progress import UNREACHED, is_unreached, retry
 from farmd.model.answers import FarmStatus
 from farmd.model.cluster.asking import nodes_to_ask
 from farmd.model.cluster.nodes import MemberState, Role
@@ -22,7 +22,8 @@ from farmd.model.rolling import ROLL_RENEW_S, RollData
 
 T = TypeVar("T")
 
-_RESTART_S = 20.0
+_ANSWER_S = 20.0
+"""For a farmd that restarts, or whose server is overloaded. A call is sent again only after it has failed."""
 _AGAIN_S = 0.3
 _DOUBT_S = 1.0
 """After each such time without an answer, the operation looks whether the node is still in the cluster."""
@@ -94,32 +95,36 @@ class RollLeases:
         self.ask(node, lambda client: client.steer_roll(self.ident, command, **wanted))
 
     def ask(self, node: str, call: Callable[[Client], Answer[T]]) -> Answer[T]:
-        """Run `call` with an API client for `node`, retrying while a farmd restarts. Raises
-        NodeGone if it drops out.
-        """
+        """Run `call` with an API client for `node`, and wait for a slow farmd. Raises NodeGone if it drops out."""
 
         def attempt() -> Answer[T]:
             """Make the call in a thread, and raise NodeGone if the node leaves the cluster before it answers."""
-            worker, result = clock.in_thread(lambda: call(self._client(node)))
+            worker, result = clock.in_thread(lambda: call(self._client(node, _ANSWER_S)))
             while True:
                 worker.join(_DOUBT_S)
                 if result.done() and result.exception() is None:
                     return result.result()
-                if node not in _present(self._client(self.me).status().data):
+                if self._has_dropped_out(node):
                     raise NodeGone
                 if result.done():
                     return result.result()
 
         try:
-            return retry(attempt, _RESTART_S, is_unreached, _AGAIN_S)
+            return retry(attempt, _ANSWER_S, is_unreached, _AGAIN_S)
         except FarmError as error:
             if ROLL_LAPSED.matches(error) and node != self.me and self.me in self.held:
                 self.state(self.me)  # If this lease has lapsed, too, the operation itself has stood still.
                 raise NodeGone from error
             raise
 
-    def _client(self, node: str) -> Client:
-        return self._cluster.on(None if node == self.me else node).client()
+    def _has_dropped_out(self, node: str) -> bool:
+        """Return whether the local farmd says that `node` is gone. Its silence says nothing."""
+        with suppress(*UNREACHED):
+            return node not in _present(self._client(self.me).status().data)
+        return False
+
+    def _client(self, node: str, within_s: float = 0.0) -> Client:
+        return self._cluster.on(None if node == self.me else node).patient(within_s).client()
 
 
 def _present(status: FarmStatus) -> set[str]:

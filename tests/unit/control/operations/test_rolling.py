@@ -1,13 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """Restarts and deployments on made-up nodes, which note what is done to them while they have clients."""
 
+import threading
 from contextlib import AbstractContextManager
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
-from farmd.base.errors import NotFound, PeerError
+from farmd.base.errors import NotFound, PeerError, TimedOut
 from farmd.base.findings.catalogue import rolling as found
 from farmd.base.findings.catalogue.sync import SYNC_UNDONE
 from farmd.client import Answer
@@ -291,6 +292,28 @@ def test_a_restart_answers_for_each_node(site):
     answers = [step.answer["data"] for step in restart() if step.answer]
     assert site.log == ["b restarted", "c restarted", "a restarted"]
     assert answers == [{"accepted": True, "text": "web restarts"}] * 3
+
+
+def test_an_overloaded_farmd_is_awaited_and_gets_its_order_once(site, monkeypatch):
+    status, order = site["a"].status, site["b"].order_module
+    has_timed_out = threading.Event()
+
+    def silence():
+        site["a"].status = status
+        has_timed_out.set()
+        raise TimedOut("", "", "")
+
+    def slow_order(*words):
+        if not has_timed_out.is_set():
+            site["a"].status = silence
+        answer = order(*words)
+        has_timed_out.wait(60)
+        return answer
+
+    monkeypatch.setattr("farmd.control.operations.roll_leases._DOUBT_S", 0.01)
+    site["b"].order_module = slow_order
+    run(restart())
+    assert site.log == ["b restarted", "c restarted", "a restarted"]
 
 
 def test_one_site_does_not_replace_all_sites_by_default(tmp_path):
