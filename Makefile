@@ -62,7 +62,7 @@ test: check
 
 acceptance: deb
 	@$(SETUP)
-	@$(BIN)/pytest -q --durations=10 $(TWO_AT_ONCE) -m "not real_time" tests/acceptance
+	@$(BIN)/pytest -q --durations=10 $(TWO_AT_ONCE) --dist loadgroup -m "not real_time" tests/acceptance
 	@$(BIN)/pytest -q -m real_time tests/acceptance
 
 test-long: deb
