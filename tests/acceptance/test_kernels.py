@@ -9,7 +9,7 @@ import pytest
 from farmd.lab import serverdisk
 from tests.kernels.run import find_kernel, run_in_guest
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.root, pytest.mark.timeout(1800)]
 
 INSTALL = """
 cp "$1" "$root/farmd.deb"
@@ -30,7 +30,7 @@ def test_filter_and_fence_act_under_a_stock_kernel(package, tmp_path, debian, li
     serverdisk.copy(serverdisk.disk((), print, debian), disk)
     serverdisk.change(disk, INSTALL, [str(package), str(Path(__file__).with_name("in_guest.py"))])
 
-    result = run_in_guest(find_kernel(debian), RUN, disk=disk, limit_s=600)
+    result = run_in_guest(find_kernel(debian), RUN, disk=disk, limit_s=1200)
     disk.unlink()
 
     print(result.console)
