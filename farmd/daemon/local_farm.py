@@ -86,6 +86,7 @@ from farmd.daemon.reports.stories import Stories
 from farmd.daemon.reports.verdict import VerdictKeeper
 from farmd.daemon.runtime.configs import LocalConfigs
 from farmd.daemon.runtime.context import DaemonLifetime, Ending
+from farmd.daemon.runtime.controller import Controller
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.events import dated
@@ -106,6 +107,12 @@ if TYPE_CHECKING:
 
 _LEFT_S = 1.0
 """farmd answers for this long after its node has left, so that `farmctl node leave` learns it."""
+
+
+class _NoStacks(Controller):
+    """Gives the status its key for stacks, which the API never removes, without importing their code."""
+
+    name = "stacks"
 
 
 class LocalFarm:
@@ -230,6 +237,8 @@ class LocalFarm:
             from farmd.daemon.modules.preparing.stacks import ComposeStacks
 
             daemon.add(ComposeStacks(config, emit, private_ports.refuse_start))
+        else:
+            daemon.add(_NoStacks())
         daemon.add(LibvirtGuests(config, self._modules, emit))
         gate = self._modules.prerequisites.sync_gate
         daemon.add(SharedPaths(config, configs.current.ring, engine, self._eligibility, daemon, gate))
