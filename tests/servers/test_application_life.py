@@ -124,7 +124,7 @@ def test_a_folder_and_an_archive_become_two_applications(cluster):
     assert (cluster.get("shop"), cluster.get("blog")) == ("v1 app-shop 200", "b1 app-blog 200")
     assert (sum(cluster.count("sleep 2001")), cluster.count("sleep 2002")) == (1, [1, 1])
     assert cluster.must("ls -A /srv/farm/shop/release", "node2").split() == [
-        *(".farm-confined", "built", "farm-app.toml", "helpers", "server.py")
+        *(".farm-build", ".farm-confined", "built", "farm-app.toml", "helpers", "server.py")
     ]
     cluster.wait_healthy()
     assert not {code for code in cluster.problems() if code.startswith("sync-")}
