@@ -148,6 +148,11 @@ LEFT_ALONE = {
     "farm.profile": "only a farm of two has another one; tests/lab/test_reload.py changes it there",
     **dict.fromkeys(("farm.heartbeat_ms", "farm.lease_ms"), "tests/lab/test_timing.py changes it"),
     **dict.fromkeys(("farm.bgp", "node.routing_socket"), "it needs a router; tests/lab/test_bgp.py changes it"),
+    **dict.fromkeys(
+        ("farm.heal_after", "farm.compare_every", "farm.backed_up_elsewhere", "rule.disposable", "rule.replicated"),
+        "it is about databases and applications, and this lab has none",
+    ),
+    "member.lost": "farmd writes it",
     "member.name": "the lab finds a server by its name",
     "member.number": "a server with another number needs a new engine, which resets its connections",
     "member.role": "a node that becomes a witness has to end its connections",
