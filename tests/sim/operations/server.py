@@ -242,7 +242,8 @@ class Farmd:
     def _shipped_routes(self, backend):
         api = _Api.__new__(_Api)
         api._backend = backend
-        yield ChangeRoute("/v1/members/{member}/drain", "Operation", api.drain, "POST")
+        yield (drain := ChangeRoute("/v1/members/{member}/drain", "Operation", api.drain, "POST"))
+        yield drain.plan_route
         yield ChangeRoute("/v1/members/{member}/ready", "Operation", api.ready, "POST")
         for controller in self._controllers:
             yield from controller.routes
