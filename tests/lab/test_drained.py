@@ -237,7 +237,7 @@ def test_the_deadline_of_a_drain_resets_clients_that_only_wait(
         there = len(netns.in_namespace(farm.lab.plan.host("node2").namespace, lambda: sockets.connections([VIP])))
         assert 0 < there < len(waiting)
         session = Session(farm.lab.api("node2").path)
-        draining = stack.enter_context(ThreadPoolExecutor()).submit(drain, session, "node2", timeout=2 * PATIENCE_S)
+        draining = stack.enter_context(ThreadPoolExecutor()).submit(drain, session, "node2", wait=2 * PATIENCE_S)
         time.sleep(10)  # The new deadline is over when it comes into force.
         rewrite(farm, NODES, replaced("[farm]\n", "[farm]\ndrain_deadline_s = 10\n"))
         reload(farm, NODES)
