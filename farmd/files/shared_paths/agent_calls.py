@@ -89,4 +89,4 @@ class GetSyncHistory(SyncAgentCall[SyncHistory], name="history"):
 
 
 class EndSyncAgent(SyncAgentCall[None], name="end"):
-    """End the process, if it is idle."""
+    """End the process, if it is idle or only builds a release."""

@@ -226,7 +226,7 @@ class SharedPaths(Controller):
         self._is_ending = status["settings"] != self._settings.digest
         self._is_ready = not self._is_ending
         if self._is_ending:
-            await calls.EndSyncAgent().send(self._process.ask, within_s=_ANSWER_S)  # It does so when it is idle.
+            await calls.EndSyncAgent().send(self._process.ask, within_s=_ANSWER_S)  # A busy one ignores it.
 
     def _on_agent(self, event: Message) -> None:
         """Log an `event` from the sync agent, and wake this controller."""
