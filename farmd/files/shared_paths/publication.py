@@ -112,12 +112,16 @@ class Publication:
                 self._rewind(self._node.trees[path], goal, rejected)
             if not self._all.prepare():
                 return
-            if self._request.roll or self._request.data:
-                self.turns.follow(self._all, self._all.run_checks())
-            elif not self._request.only_builds:
-                self._all.conclude(self._all.commit())
+            if not self._request.only_builds:
+                self._switch_back()
         if self._request.only_builds:
             self._all.await_builds()
+
+    def _switch_back(self) -> None:
+        if self._request.roll or self._request.data:
+            self.turns.follow(self._all, self._all.run_checks())
+        else:
+            self._all.conclude(self._all.commit())
 
     def discard(self) -> None:
         """Undo this node's unpublished changes to the requested paths."""

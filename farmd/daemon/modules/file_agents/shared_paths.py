@@ -309,13 +309,16 @@ class SharedPaths(Controller):
         """
         if action not in _ACTIONS:
             raise UNKNOWN_SYNC_WORD.error(name="action", word=repr(action), known=_ACTIONS)
-        if data and operation_of(request) not in self._daemon.running_operations():
+        is_in_operation = operation_of(request) in self._daemon.running_operations()
+        if (data or is_migration_empty) and not is_in_operation:
             raise DATA_ONLY_FROM_OPERATION.error()
         self._refuse_unless_shared()
         accept = [code for code in consent.accept if code in LOSSES]
         paths = [str(path) for path in paths or ()]
         if source and action not in ("deploy", "compare"):
             raise UNKNOWN_SYNC_WORD.error(name="action", word=f"{action!r} with a source", known=["deploy"])
+        if only_builds and action not in ("deploy", "rollback"):
+            raise UNKNOWN_SYNC_WORD.error(name="action", word=f"{action!r} with a build", known=["deploy", "rollback"])
         by = commanded_by() or ""
         sync_request = calls.SyncRequest(
             paths,
@@ -334,7 +337,8 @@ class SharedPaths(Controller):
             _lineage(data) if data else None,
             failure[:_LONGEST_CAUSE],
         )
-        plan = sync_plan(action, sync_request, self._config.me.name, self._data()["version"])
+        me, newest = self._config.me.name, self._data()["version"]
+        plan = sync_plan(action, sync_request, me, newest, is_in_operation=is_in_operation)
         return Prepared(plan, partial(self._call_agent, calls.BeginSyncJob(action, sync_request)))
 
     async def _job(self, request: Request, job: str) -> Mapping[str, Any]:

@@ -20,8 +20,11 @@ LOSSES = {
 """By the code of the risk."""
 
 
-def sync_plan(action: str, request: SyncRequest, me: str, version: int) -> ChangePlan:
-    """Return the plan of the job `action` on the node `me`, whose newest version of a shared path is `version`."""
+def sync_plan(action: str, request: SyncRequest, me: str, version: int, *, is_in_operation: bool) -> ChangePlan:
+    """Return the plan of the job `action` on the node `me`, whose newest version of a shared path is `version`.
+
+    If the job `is_in_operation`, the operation's own plan has asked for the consent to a rollback.
+    """
     paths = listed(list(request.paths)) if request.paths else "the shared paths"
     risks = [Risk(code, text, Needs.CODE) for code, text in LOSSES.items() if code in request.accept]
     stage = PlanStep("stage", "Each node receives the files, and validates them. If one refuses, no node switches")
@@ -31,12 +34,13 @@ def sync_plan(action: str, request: SyncRequest, me: str, version: int) -> Chang
     match action:
         case "publish":
             what = f"Publish {paths} from {me}"
+        case "rollback" | "deploy" if request.only_builds:
+            what, steps = f"Build a release of {paths}", (stage,)
         case "rollback":
             goal = f"version {request.version}" if request.version else "the version before"
             what = f"Take {paths} back to {goal}"
             steps = (stage, PlanStep("switch", "The nodes switch to those files"))
-            is_step_of_operation = request.roll or request.only_builds or request.data
-            if not is_step_of_operation:  # An operation's own plan has asked for the consent.
+            if not is_in_operation:
                 risks.append(Risk("rolled-back", f"Clients get the files of {goal} again. No migration is undone"))
         case "discard":
             what = f"Undo the changes of {paths} on {me}"

@@ -346,6 +346,16 @@ def test_an_edit_and_its_rollback_are_loaded_node_by_node(cluster):
     assert_equal(cluster, 3)
 
 
+def test_a_rollback_that_only_builds_switches_no_node_even_in_a_roll(cluster):
+    first = cluster.agents[0]
+    first.write("index.html", "edited")
+    first.do()
+
+    Publication(first.node, SyncRequest(roll="id", only_builds=True), lambda *_: None).roll_back()
+
+    assert_equal(cluster, 2)
+
+
 def test_an_edit_that_fails_on_another_node_stays_unpublished_and_unloaded_at_its_source(cluster):
     first = cluster.agents[0]
     first.write("index.html", "unloadable")
