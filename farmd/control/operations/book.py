@@ -119,6 +119,16 @@ class OperationBook:
             self.merge(given_up(lost, now_s))
         self.merge(record)
 
+    def is_overtaken(self, record: OperationRecord) -> bool:
+        """Return whether `record` waits in a line of which this node never heard, while a later operation has begun.
+
+        One that was asked for before `record` lined up is no later one: of two at once, either may get the lock.
+        """
+        if not record.is_waiting or record.ident in self._records:
+            return False
+        lined_up_ms = max(int(record.ident), (record.deadline_s - STEP_S) * 1000)
+        return any(other.step != IN_LINE and int(other.ident) > lined_up_ms for other in self._records.values())
+
     def save(self, record: OperationRecord) -> OperationRecord:
         """Keep the `record` that an operation's process has sent, and return it with any request of a person.
 

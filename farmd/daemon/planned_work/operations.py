@@ -53,6 +53,8 @@ _LATEST_LOGS = {"upgrade": "upgrade/progress", "remove": "removal.txt", "restart
 _RUNNING_S, _STOPPED_S = 2.0, 30.0
 """Seconds between two comparisons of the copies, while an operation is pending or has stopped."""
 _ANSWER_S, _STEER_S, _EXIT_S = 3.0, 25.0, 10.0
+_RETURN_S = 20.0
+"""A leader that is heard has so long to restart its farmd, before an abort takes its operation over."""
 _SPREAD_AT_ONCE = ("state", "phase", "awaits_reboot", "is_aside")
 _WAIT_S, _POLL_S = 1.0, 0.1
 
@@ -217,11 +219,18 @@ class Operations(Controller):
         A resumed operation gets `changes` in place of its order's limits of time, or its `force`.
         """
         record = await self._refresh(self.book.to_steer(name, verb) or self._find(name))
-        if record.is_open and record.leader != self._me and self._config.member(record.leader):
+        until_s = time.monotonic() + _RETURN_S
+        while record.is_open and record.leader != self._me and (leader := self._config.member(record.leader)):
             with suppress(PeerError, TimedOut):
                 path, body = f"/v1/operations/{record.ident}/{verb}", {"changes": dict(changes or {})}
                 answer = await self._nodes.call(record.leader, "POST", path, body, within_s=_STEER_S, caller=caller)
                 return await self._keep(from_json(OperationRecord, answer.data["record"]))
+            # The process outlives a restart of its farmd, and only that farmd can interrupt it.
+            may_still_run = record.is_running and leader.id in await self._heard()
+            if verb == "resume" or not may_still_run or time.monotonic() > until_s:
+                break
+            await asyncio.sleep(_WAIT_S)
+            record = await self._refresh(record)
         async with self._starting:
             record = self._find(record.ident)
             if record not in self.book.open or (verb == "resume" and self._has_lock(record)):
@@ -580,7 +589,7 @@ class Operations(Controller):
         record = _read_record(body.record)
         if body.takes_lock:
             await self._lock_here(record)
-        record = await self._keep(record)
+        record = await self._keep(book.given_up(record, time.time()) if self.book.is_overtaken(record) else record)
         if record.is_waiting and "consent" not in body.record:  # Release 7227c079 must learn that it does not run.
             record = replace(record, phase=OperationPhase.FAILED, failure="it waits in line")
         return self._answer(record)

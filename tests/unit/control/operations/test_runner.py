@@ -191,3 +191,19 @@ def test_an_operation_that_stands_aside_holds_up_only_its_own_subject():
     assert records.find(building.ident) == building
     assert book.ahead_of(building, records.records) == [other]
     assert building in book.ahead_of(record_for("shop"), records.records)
+
+
+@pytest.mark.parametrize(
+    ("lined_up_s", "is_known", "has_begun", "is_overtaken"),
+    [(1000, False, True, True), (1011, False, True, False), (1000, True, True, False), (1000, False, False, False)],
+)
+def test_a_place_that_a_node_never_heard_of_is_lost_to_a_later_run(lined_up_s, is_known, has_begun, is_overtaken):
+    node = book.OperationBook()
+    names = {"kind": "paint", "what": "painting", "command": "paint", "by": "ops", "order": {}}
+    waiting = book.in_line(node.new_record(1000, leader="a", **names), "patch", lined_up_s)
+    later = node.new_record(1010, leader="b", **names)
+    node.merge(later if has_begun else book.in_line(later, "patch", 1010))
+    if is_known:
+        node.merge(waiting)
+
+    assert node.is_overtaken(waiting) == is_overtaken
