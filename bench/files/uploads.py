@@ -157,7 +157,7 @@ def measure(lab: Lab, files: int, uploads: int) -> dict[str, object]:
     time.sleep(6 * _SETTLE_S)
 
     farmd_ms = spread_times_ms(lab, uploads)
-    memory = {"syncthing": memory_mib(lab, "^syncthing"), "agent": memory_mib(lab, "farmd[.]uploads")}
+    memory = {"syncthing": memory_mib(lab, "^syncthing"), "agent": memory_mib(lab, "farmd[.]files[.]upload_folders")}
     reads = read_ratio(lab, files)
     run_with_defaults(lab)
     spread_times_ms(lab, len(NODES))  # Until all are connected.
