@@ -21,12 +21,12 @@ from farmd.cluster.engine.nat import NatWatch
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.engine.socket_counter import PortCounter, SocketCount, SocketCounter
 from farmd.cluster.filter.hash import bucket_of
-from farmd.cluster.filter.sessions import sessions_since
+from farmd.cluster.filter.sessions import PROBE_PORTS, sessions_since
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.host.net import conntrack, interfaces, link_state, sockets
-from farmd.host.net.sockets import Connection
+from farmd.host.net.sockets import Connection, SocketState
 from farmd.model.cluster.bitmaps import Bitmaps
 from farmd.model.cluster.nodes import CONNECTIONS_CUT
 from farmd.model.cluster.view import Ballot
@@ -204,9 +204,10 @@ class OldConnections:
         shares = report.view.shares(self._config.me.id)  # A drained node serves what no other can.
 
         def is_cut(connection: Connection) -> bool:
-            """Return whether `connection` is open, and in a bucket that this node no longer serves."""
+            """Return whether `connection` is a client's, open, and in a bucket that this node no longer serves."""
             rule = book.find(connection.vip, Protocol.TCP, connection.vport)
-            if rule is None or connection.lingering:
+            is_probe = connection.state is SocketState.SYN_RECEIVED and connection.cport in PROBE_PORTS
+            if rule is None or connection.lingering or is_probe:
                 return False
             return not shares[rule.group] >> bucket_of(hash_key, rule.affinity, connection.client, connection.cport) & 1
 
@@ -294,6 +295,8 @@ class SocketCensus(Controller):
         """When this node last gave buckets away."""
         self._drained_ns: int | None = None
         """When this node's present drain began, or the view in which this farmd first saw it."""
+        self._was_undrained = False
+        """Whether this farmd has seen the node before its present drain. Else that may be older than `_drained_ns`."""
         self._counted_s = 0.0
         self._cost_s = 0.0
         """The processor time of the last count, with its recounts."""
@@ -348,6 +351,7 @@ class SocketCensus(Controller):
         self._note_release(report)
         if not (is_drained := self._is_drained(report)):
             self._drained_ns = None
+            self._was_undrained |= report.view is not None
         elif self._drained_ns is None:
             self._drained_ns = report.view_since_ns
         rest_s = self._counted_s + self._cost_s * (_DRAIN_REST if is_drained else _REST) - clock()
@@ -461,13 +465,18 @@ class SocketCensus(Controller):
         if not self._engine.goes_by_our_config(later):
             return
         if count := await asyncio.to_thread(self._old.end_overdue, connections, later, self._hash_key):
-            why, deadline_s = "they were left when its drain had moved their service", self._config.drain_deadline_s
-            if self._drained_ns is not None and (later.at_ns - self._drained_ns) / 1e9 >= deadline_s - _ADOPTION_S:
-                why = f"they were left at the end of its drain (drain_deadline_s = {deadline_s:g})"
-            text = f"{self._config.me.name} has cut {counted(count, 'connection')}: {why}"
+            text = f"{self._config.me.name} has cut {counted(count, 'connection')}: {self._why_cut(later.at_ns)}"
             self._emit(CONNECTIONS_CUT, text, {"count": count})
         elif self._old.is_drain_over(later):
             self._swept_in = report.view.ballot
+
+    def _why_cut(self, now_ns: int) -> str:
+        deadline_s = self._config.drain_deadline_s
+        if self._drained_ns is not None and (now_ns - self._drained_ns) / 1e9 >= deadline_s - _ADOPTION_S:
+            return f"they were left at the end of its drain (drain_deadline_s = {deadline_s:g})"
+        if self._was_undrained:
+            return "they were left when its drain had moved their service"
+        return "they were left at the end of its drain"
 
     def _count_blocking(self, report: EngineReport) -> Census:
         """Count the sockets, UDP sessions and NAT connections for the buckets in `report`. Blocks."""

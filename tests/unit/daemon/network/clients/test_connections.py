@@ -95,11 +95,18 @@ def test_sockets_are_listed_only_until_a_drain_has_left_none_to_end(kernel: Mock
     assert listing.call_count == 2
 
 
-@pytest.mark.parametrize(("undrained_s", "cut_s", "is_named"), [(0, 103, False), (0, 3700, True), (3000, 3700, False)])
-async def test_a_cut_names_the_deadline_only_if_that_has_passed(
-    kernel: Mock, undrained_s: int, cut_s: int, is_named: bool
-) -> None:
-    """The connections of a database are cut as soon as it has moved."""
+@pytest.mark.parametrize(
+    ("undrained_s", "cut_s", "cause"),
+    [
+        (0, 103, "had moved their service"),
+        (0, 3700, "(drain_deadline_s = 3600)"),
+        (3000, 3700, "had moved their service"),
+        (None, 103, "at the end of its drain"),
+        (None, 3700, "(drain_deadline_s = 3600)"),
+    ],
+)
+async def test_a_cut_names_only_a_cause_that_is_certain(kernel, undrained_s, cut_s, cause):
+    """The connections of a database are cut as soon as it has moved. None: farmd has restarted during the drain."""
     kernel.count.return_value = SocketCount(0, 0, 1, (1, 0))
     engine = FakeEngine()
     census = SocketCensus(farms.config(), farms.KEY, engine, emit := Mock())
@@ -107,14 +114,14 @@ async def test_a_cut_names_the_deadline_only_if_that_has_passed(
         patch("farmd.host.net.sockets.connections", return_value=[]),
         patch("farmd.daemon.network.clients.connections.OldConnections._reset", return_value=1),
     ):
-        for at_s in sorted({100, undrained_s, cut_s}):
+        for at_s in sorted({100, undrained_s, cut_s} - {None}):
             report = farms.report(farms.view(drained=frozenset(farms.NODES[: at_s != undrained_s])))
             bitmaps = (Bitmaps(held=int(at_s != cut_s)), Bitmaps())
             report = replace(report, at_ns=at_s * 10**9, view_since_ns=at_s * 10**9, bitmaps=bitmaps)
             engine.report.return_value = report = replace(report, deadline_ns=report.at_ns + 10**9)
             census._cost_s = 0.0
             await census._handle_report(report)
-    assert ["drain_deadline_s = 3600" in call.args[1] for call in emit.call_args_list] == [is_named]
+    assert [call.args[1].endswith(cause) for call in emit.call_args_list] == [True]
 
 
 @pytest.mark.usefixtures("kernel")

@@ -10,6 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from farmd.cluster.filter.sessions import PROBE_PORTS
 from farmd.daemon.network.clients.connections import OldConnections
 from farmd.host.net.sockets import Connection, SocketState
 from farmd.model.cluster.bitmaps import Bitmaps
@@ -82,5 +83,6 @@ def test_what_a_drain_has_left_ends_though_this_farmd_never_saw_it_held(
         "serves anyway": farms.report(farms.view(me, me)),
     }
     found = [Connection(farms.VIP4, 80, ip_address("203.0.113.7"), 40000, SocketState.ESTABLISHED)]
-    OldConnections(farms.config()).end_overdue(found, reports[change], farms.KEY)
+    probe = Connection(farms.VIP4, 80, ip_address("203.0.113.2"), PROBE_PORTS[0], SocketState.SYN_RECEIVED)
+    OldConnections(farms.config()).end_overdue([*found, probe], reports[change], farms.KEY)
     assert ended == (found if change == "none" else [])
