@@ -220,6 +220,7 @@ def test_a_resync_writes_a_bad_block_of_the_target_anew(size: int, at: int) -> N
         two.ctl("start")
         one.wait_in_sync()
         assert (two.data / "table").read_bytes() == data
+        assert "mirror.snapshot-lost" in [event["type"] for event in two.api().mirror("m").data["events"]]
         equal(nodes, one)
 
 

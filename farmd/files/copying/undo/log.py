@@ -22,10 +22,10 @@ from contextlib import closing
 from dataclasses import dataclass, field
 
 from farmd.base.files import btrfs
-from farmd.base.files.handles import scoped, through
+from farmd.base.files.handles import path_of, scoped, through
 from farmd.files.copying import attributes
 from farmd.files.copying.beneath import SuppressGone, each_below, link_inode
-from farmd.files.copying.undo.file import Kept, UndoFile
+from farmd.files.copying.undo.file import Kept, UndoFile, damaged
 
 TO_THE_END = 1 << 63
 _PAGE_BYTES = 4096
@@ -274,11 +274,17 @@ def _inode_number(folder: int, name: bytes) -> int:
 def _read(fd: int, offset: int, length: int) -> bytes:
     """Read `length` bytes of `fd` from `offset`, padded with zeros beyond the end of the file.
 
-    That part was a hole: if it had been data, it would have been saved when it was cut off.
+    That part was a hole: if it had been data, it would have been saved when it was cut off. A bad block counts as
+    damage, because the old state is not complete then. Waiting would keep the resync from ever mending it.
     """
-    data = os.pread(fd, length, offset)
-    while len(data) < length and (more := os.pread(fd, length - len(data), offset + len(data))):
-        data += more  # A read ends early before a bad block. Only the next read reports the error.
+    try:
+        data = os.pread(fd, length, offset)
+        while len(data) < length and (more := os.pread(fd, length - len(data), offset + len(data))):
+            data += more  # A read ends early before a bad block. Only the next read reports the error.
+    except OSError as error:
+        if error.errno == errno.EIO:
+            raise damaged(f"the disk cannot read a part of {os.fsdecode(path_of(fd))}") from error
+        raise
     return data.ljust(length, b"\0")
 
 
