@@ -22,7 +22,7 @@ from farmd.model.cluster.nodes import Power
 from tests.released import recordings
 from tests.servers.bytecode import install
 from tests.servers.documents import ROOT, blocks
-from tests.servers.installing import NODES, assert_served_by, form, must
+from tests.servers.installing import NODES, must
 from tests.servers.terminal import type_in
 
 pytestmark = pytest.mark.lab
@@ -213,10 +213,12 @@ def test_a_certificate_of_release_7227c079_is_renewed_after_the_upgrade(lab, pac
     def hooks(node):
         return set(must(lab, node, "grep -ho 'farmctl.*--hook' /etc/letsencrypt/renewal/*.conf").splitlines())
 
-    for node in NODES:
-        shutil.copy(recordings.package(recordings.FORMAT_6), lab.server(node).path("/var/tmp/old.deb"))
-        must(lab, node, "apt-get -qy --allow-downgrades install /var/tmp/old.deb")
-        wait_healthy(lab)
+    # The changelog asks for this before a downgrade.
+    must(lab, "node1", "sed -i '/^packages = /d' /etc/farmd/modules/*/module.toml; farmctl apply")
+    wait_healthy(lab)
+    shutil.copy(recordings.package(recordings.FORMAT_6), lab.server("node1").path("/var/tmp/old.deb"))
+    must(lab, "node1", "farmctl upgrade /var/tmp/old.deb")
+    wait_healthy(lab)
     first = wait_shown(lab, NODES)
     must(lab, "node1", f"farmctl cluster certbot -d {NAME} -n --force-renewal {lab.acme}")
     second = wait_shown(lab, NODES, but=first)
@@ -326,44 +328,3 @@ def test_a_node_that_loses_power_with_an_unflushed_release_returns_with_the_publ
 
     page = lab.exec("client1", ["curl", "-fsSH", f"Host: {NAME}", f"http://{address_of(lab, 'node1')}/release"])
     assert page.stdout in ("old\n", "unflushed\n")  # The agent's own flush may have come just in time.
-
-
-@mishap
-def test_versions_pass_both_ways_beside_a_release_without_packs(make_servers, package):
-    lab = make_servers(len(NODES), clients=1)
-    previous = recordings.package(recordings.FORMAT_3)
-    with ThreadPoolExecutor() as pool:
-        list(pool.map(lambda node: lab.server(node).install(previous), NODES))
-    form(lab)
-    must(lab, "node1", """printf '\\n[[shared]]\\npath = "/srv"\\n' >> /etc/farmd/farm.toml; farmctl apply""")
-    must(lab, "node1", "echo 1 > /srv/page; farmctl sync")
-    must(lab, "node1", "echo 2 > /srv/page; farmctl sync")
-    lab.server("node1").install(package)
-    assert_served_by(lab, NODES)
-
-    for node, other in (NODES, NODES[::-1]):
-        must(lab, node, f"echo {node} > /srv/page; farmctl sync")
-        assert must(lab, other, "cat /srv/page").strip() == node
-    must(lab, "node1", "farmctl rollback release-2 --yes")
-
-    assert [must(lab, node, "cat /srv/page").strip() for node in NODES] == ["1", "1"]
-    assert_served_by(lab, NODES)
-
-
-@mishap
-def test_beside_a_release_without_shared_paths_nothing_is_shared_and_both_serve(make_servers, package):
-    lab = make_servers(len(NODES), clients=1)
-    previous = recordings.package(recordings.FORMAT_2)
-    with ThreadPoolExecutor() as pool:
-        list(pool.map(lambda node: lab.server(node).install(previous), NODES))
-    form(lab)
-    lab.server("node1").install(package)
-    assert_served_by(lab, NODES)
-
-    assert "once farmd is upgraded on node2" in " ".join(must(lab, "node1", "farmctl module add nginx --yes").split())
-    edit = (
-        """{ cat /etc/farmd/farm.toml; printf '[[shared]]\\npath = "/srv"\\n'; } > /tmp/new; farmctl apply /tmp/new"""
-    )
-    refused = lab.server("node1").run(["sh", "-c", edit])
-    assert (bool(refused.returncode), "node2" in refused.stderr) == (True, True), refused
-    assert_served_by(lab, NODES)

@@ -13,7 +13,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from farmd.base.errors import FarmError, NotFound
+from farmd.base.errors import FarmError
 from farmd.base.findings.catalogue.cluster_folder import FIRST_DIRECTORY_MISSING
 from farmd.base.findings.catalogue.databases import NOT_MADE_DURABLE
 from farmd.base.findings.catalogue.module_commands import (
@@ -99,7 +99,7 @@ async def plan(
             sites = await _propose_sites(data, module_plan.template, config)
             logs = sites.access_logs
             shared = sharing.proposed_shared_paths(module_plan.template, module_plan.unit, sites.reloads, sites.roots)
-            await _propose_shared(data, shared, sites.roots, module_plan.unit, config, nodes)
+            await _propose_shared(data, shared, sites.roots, module_plan.unit, config)
         _propose_balance(data, module_plan, logs, config)
     if wanted.image:
         await refuse_unfit_image(wanted.image, module_plan.directories[0])
@@ -207,13 +207,11 @@ async def _propose_shared(
     roots: Collection[str],
     unit: str,
     config: FarmConfig,
-    nodes: ClusterNodes,
 ) -> None:
     """Add the `proposed` shared paths to the module's plan `data`, except those that are shared or mirrored already.
 
     If the module that runs the systemd `unit` has shared paths already, only those and new document `roots` are
-    planned. Paths that are no directory on this node are left out. If one of the `nodes` is too old to share paths,
-    only a note is added.
+    planned. Paths that are no directory on this node are left out.
     """
     if (module := _module_of(unit, config)) and (own_paths := {shared_path.path for shared_path in module.shared}):
         data["text"] = sharing.with_shared(
@@ -240,12 +238,7 @@ async def _propose_shared(
         )
     ):
         return
-    answers, paths = await nodes.call_all("GET", "/v1/sync"), listed([shared_path.path for shared_path in shared])
-    if old := [node for node, answer in answers.items() if isinstance(answer, NotFound)]:
-        data["notes"].append(
-            f"{paths} can be shared once farmd is upgraded on {listed(old)}: add the module again then"
-        )
-        return
+    paths = listed([shared_path.path for shared_path in shared])
     data["text"] = sharing.with_shared(data["text"], shared)
     data["notes"].append(f"`farmctl sync` will copy {paths} from the node where you run it to the others")
 

@@ -11,7 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from farmd.base.errors import FarmError, NotFound
+from farmd.base.errors import FarmError
 from farmd.base.findings.catalogue.migrations import DATA_ONLY_FROM_OPERATION
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.module.values import ModuleConfig
@@ -30,13 +30,9 @@ def propose(tmp_path):
     """Of three candidates, `/usr` and `/etc` exist."""
     proposed = [SharedPath(one) for one in ("/usr", "/etc", "/nothing")]
 
-    def run(answer=None, **config):
-        async def call_all(*_):
-            return {"node1": None, "node2": answer}
-
+    def run(**config):
         data = {"text": 'services = ["nginx"]\n', "notes": []}
-        nodes = SimpleNamespace(call_all=call_all)
-        asyncio.run(plan._propose_shared(data, proposed, (), "nginx", replace(farms.config(tmp_path), **config), nodes))
+        asyncio.run(plan._propose_shared(data, proposed, (), "nginx", replace(farms.config(tmp_path), **config)))
         return tables(data["text"]).get("shared", [])
 
     return run
@@ -45,10 +41,6 @@ def propose(tmp_path):
 def test_directories_that_exist_and_are_free_are_proposed(propose):
     assert propose() == [{"path": "/usr"}, {"path": "/etc"}]
     assert propose(shared=(SharedPath("/usr/share"),)) == [{"path": "/etc"}]
-
-
-def test_nothing_is_proposed_while_a_node_has_the_previous_release(propose):
-    assert propose(NotFound("/v1/sync", "there is no such path", "")) == []
 
 
 def test_a_module_that_is_added_again_shares_no_other_path(propose):
