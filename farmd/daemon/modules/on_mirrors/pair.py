@@ -443,14 +443,19 @@ class PrimaryStandby(Controller, Placement):
         if not self._seen.peer_wanted:
             raise SWITCHOVER_STANDBY_STOPPED.error(module=module, peer=peer)
         if self._seen.in_view and self._seen.peer_in_view:  # Else the peer itself asks, and cannot wait for a check.
-            await self.readiness.refuse_unfit_peer(
-                await firewall_problem(self._config, self._supervisor.config, self._peer)
-            )
-            await self.commits.refuse_loss()
-            for finding in await self.footprint.errors():
-                raise STANDBY_LACKS_FILES.error(
-                    action=f"switchover of {module}", cause=finding.text, remedy=finding.remedy
-                )
+            checks = self._refuse_unfit_peer(), self.commits.refuse_loss(), self._refuse_missing_files()
+            # All end first, so that the refusal does not depend on which one is quickest.
+            for refusal in filter(None, await asyncio.gather(*checks, return_exceptions=True)):
+                raise refusal
+
+    async def _refuse_unfit_peer(self) -> None:
+        firewall = await firewall_problem(self._config, self._supervisor.config, self._peer)
+        await self.readiness.refuse_unfit_peer(firewall)
+
+    async def _refuse_missing_files(self) -> None:
+        for finding in await self.footprint.errors():
+            action = f"switchover of {self._supervisor.config.name}"
+            raise STANDBY_LACKS_FILES.error(action=action, cause=finding.text, remedy=finding.remedy)
 
     def hand_over(self) -> bool:
         """Begin to hand the module over to the other node because a failover rule says so, and return True.
