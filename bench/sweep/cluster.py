@@ -107,7 +107,7 @@ class GrowingCluster:
             self.run("node1", f"farmctl deploy {self._make_application(f'app{number}', files=1)} --yes")
         blocks = "".join(f"{IPv4Address(number)}\n" for number in sample(_FOREIGN, size.blocks))
         self.lab.server("node1").path("/opt/blocks").write_text(blocks)
-        self._farmctl("block, the list", "block --file /opt/blocks --name sweep --yes")
+        self._farmctl("block, the list", "block --file /opt/blocks --name sweep")
         self.run("node1", _MAKE_EVENTS.format(pairs=(size.events - had.events) // 2))
         self.time("uploads, until all nodes have them", partial(self._upload, size.uploads - had.uploads))
 
@@ -120,11 +120,11 @@ class GrowingCluster:
         self._farmctl("deploy, one file changed", f"deploy {folder} --yes")
         self._farmctl("deploy, nothing changed", f"deploy {folder} --yes")
         self._farmctl("rollback release", f"rollback release {name} --yes")
-        self._farmctl("module secret", f"module secret {name} KEY --yes </etc/hostname")
+        self._farmctl("module secret", f"module secret {name} KEY </etc/hostname")
         self._farmctl("module remove", f"module remove {name} --yes")
         for what in ("switchover", "switchover, back"):  # The plans of the API and the console ask the primary.
-            self._farmctl(what, f"switchover {DATABASE} --yes")
-        self._farmctl("drain", "drain node3 --yes")
+            self._farmctl(what, f"switchover {DATABASE}")
+        self._farmctl("drain", "drain node3")
         self._note("undrain", partial(self.run, "node1", "farmctl undrain node3 --yes"))
 
     def _farmctl(self, what: str, words: str) -> None:

@@ -6,7 +6,9 @@
 Needs the package of `make deb`. Three whole servers get PostgreSQL, applications, modules, blocks, events and uploads.
 Each change is timed once, and each question is the median of three. The API's questions are all GET routes that its
 own description lists, and the console's are all its pages; one that has no answer in this cluster is left out. Times
-include the start of farmctl or curl. The previous release follows on new servers, and only a run of both is stored.
+include the start of farmctl or curl. The previous release goes first, on servers of its own, and only a run of both is stored.
+
+The two runs lie a quarter of an hour apart, so their ratio means nothing on a machine whose speed drifts.
 
 Exits 1 if something takes over twelve times as long at the tenfold size, or `status` or a page over a second.
 """
@@ -85,7 +87,8 @@ def questions(cluster: GrowingCluster, doors: Doors) -> Iterator[tuple[str, Ques
             yield f"page {path}", partial(doors.shows, path)
     for change in _PLANS:
         yield f"API, plan of {change}", partial(plans, doors.api, change)
-        yield f"page, plan of {change}", partial(plans, doors.console, change)
+        if plans(doors.api, change):  # The previous release has no plans, and its form may give the order at once.
+            yield f"page, plan of {change}", partial(plans, doors.console, change)
     yield "metrics", partial(succeeds, "curl", "--fail", "--output", "/dev/null", "http://127.0.0.1:4805/metrics")
 
 
@@ -160,8 +163,8 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--alone", action="store_true", help="leave the previous release out")
     is_alone = parser.parse_args().alone
-    now = measure(newest_package())
     previous = {} if is_alone else measure(Path(subprocess.check_output(["packaging/previous"], text=True).strip()))
+    now = measure(newest_package())
     headers = ("", "usual, s", "tenfold, s", "growth", "usual, of previous", "tenfold, of previous")
     print(table(headers, [_row(what, now, previous) for what in {**now["usual"], **now["tenfold"]}]))
     if previous:
