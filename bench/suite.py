@@ -41,6 +41,7 @@ SUITE = (
     SuiteEntry("compose", 300, "bench.failover.compose"),
     SuiteEntry("guest", 660, "bench.failover.guest"),
     SuiteEntry("mirror-pgbench", 330, "bench.mirror.write --only pgbench"),
+    SuiteEntry("mirror-dump", 60, "bench.mirror.dump"),
     SuiteEntry("mirror-writes", 15, "bench.mirror.write --only writes"),
     SuiteEntry("mirror-small", 35, "bench.mirror.small --turns 10 --files 300"),
     SuiteEntry("mirror-image", 65, "bench.mirror.image --rounds 3 --files 5000"),

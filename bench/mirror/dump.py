@@ -19,7 +19,7 @@ from pathlib import Path
 
 from bench.mirror import write
 from bench.mirror.pgbench import Database, Load
-from bench.report import table
+from bench.report import publish, table
 from farmd.modules.databases.loading import PG_OPTIONS
 from farmd.modules.databases.postgresql import COPY_DATABASE
 
@@ -47,7 +47,7 @@ def turn(database: Database, dump: Path, copy: Path) -> dict[str, float]:
 
 
 def main() -> int:
-    """Measure, and print a table."""
+    """Measure, print a table, keep JSON."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--scale", type=int, default=10, help="of pgbench, 15 MB each")
     load = Load(parser.parse_args().scale, write.DEFAULTS.shared_buffers)
@@ -67,6 +67,8 @@ def main() -> int:
         ratios = [mine / other for mine, other in zip(ours, theirs, strict=True)]
         rows[work] = [round(statistics.median(series), 2) for series in (ours, theirs, ratios)]
     print(table(("", "mirror, s", "standby, s", "ratio"), [(work, *row) for work, row in rows.items()]))
+    times = {work: dict(zip(("mirror_s", "standby_s", "ratio"), row, strict=True)) for work, row in rows.items()}
+    print(f"written to {publish('mirror-dump', {'scale': load.scale, 'turns': _TURNS, 'times': times})}")
     return int(any(ratio > _GOAL for *_, ratio in rows.values()))
 
 
