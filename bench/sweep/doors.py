@@ -6,9 +6,10 @@
 Needs the package of `make deb`. Three whole servers get PostgreSQL, applications, modules, blocks, events and uploads.
 Each change is timed once, and each question is the median of three. The API's questions are all GET routes that its
 own description lists, and the console's are all its pages; one that has no answer in this cluster is left out. Times
-include the start of farmctl or curl. The previous release goes first, on servers of its own, and only a run of both is stored.
+include the start of farmctl or curl.
 
-The two runs lie a quarter of an hour apart, so their ratio means nothing on a machine whose speed drifts.
+The previous release goes first, on servers of its own, and only a run of both is stored. The two lie a quarter of an
+hour apart, so their ratio means nothing on a machine whose speed drifts.
 
 Exits 1 if something takes over twelve times as long at the tenfold size, or `status` or a page over a second.
 """
