@@ -14,7 +14,8 @@ from pathlib import Path
 
 NODE = "10.77.0.11"
 VIP = "10.77.0.100"
-PATIENCE_S = 300
+PATIENCE_S = 900
+"""This only tells a hang from a slow start: under emulation on a busy machine, farmd needs minutes."""
 PREPARE = f"""
 ip link set lo up
 touch /run/client
