@@ -5,7 +5,8 @@ The snapshot is the replica itself, and undo logs with all that has changed in i
 replica is consistent again, through any number of interrupted resyncs. `promote --accept stale` restores it.
 
 Invariant: while the snapshot's record exists, only a child that has the logs changes the replica. If a log fails, so
-does the resync, and the next one waits. Only a person gives up a snapshot that could still be restored.
+does the resync, and the next one waits. Only a person gives up a snapshot, unless it is empty or damaged. A page that
+the disk cannot read before it is overwritten counts as damage.
 """
 
 from __future__ import annotations
