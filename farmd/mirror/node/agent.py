@@ -92,7 +92,7 @@ class Agent:
         self.events: deque[dict[str, Any]] = deque(maxlen=200)
         self.on_event: Callable[[dict[str, Any]], None] = lambda _: None
         self.promotion_times = PromotionTimes()
-        self._queue: asyncio.Queue[on.MirrorInput] = asyncio.Queue()
+        self._queue: asyncio.Queue[on.MirrorInput | asyncio.Event] = asyncio.Queue()
         self.post = self._queue.put_nowait
         self._urgent: on.MirrorInput | None = None
         """The event ReplicaIsIntact that StopReceiving may cause. The core gets it before the events in the queue.
@@ -190,13 +190,24 @@ class Agent:
 
     # ---- the loop ----
 
+    async def wait_for_turn(self, within_s: float) -> None:
+        """Wait until the core has had all events so far, as a request does, but no longer than `within_s`."""
+        turn = asyncio.Event()
+        self._queue.put_nowait(turn)
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(turn.wait(), within_s)
+
     async def _step(self) -> None:
         """Wait for one event or for the state machine's next timer, and carry out the resulting commands."""
-        event, self._urgent = self._urgent, None
+        event: on.MirrorInput | asyncio.Event | None = self._urgent
+        self._urgent = None
         wait_s = max(0.0, (self.core.next_wakeup_ns() - boot_ns()) / _S)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(min(wait_s, 3600.0)):
                 event = event or await self._queue.get()
+        if isinstance(event, asyncio.Event):
+            event.set()
+            return
         if isinstance(event, on.PeerConnected):
             self.questions.end_delay()
             self.failover.notify_peer()

@@ -168,6 +168,8 @@ class AgentCalls:
             request = await self._check_promotion(request, force=bool(body.force))
             if request.accept is Accept.STALE and request.has_snapshot:  # The replica would be whole by then.
                 request = replace(request, accept=Accept.INCONSISTENT)
+            # Only the end of an interrupted resync shows whether it has changed the replica.
+            await agent.wait_for_turn(REQUEST_S / 4)
             register = await agent.failover.read()
             await self._wait_for_other_promotion(request)
         if (refusal := agent.core.foreseen_refusal(request, register)) is not None:
