@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from farmd.base import libc
 from farmd.client import Client
 from farmd.control.operations.progress import wait_until
 from tests.mirror.support.nodes import command_for
@@ -21,6 +22,15 @@ from tests.mirror.support.nodes import command_for
 TODAY = Path(__file__).parents[3]
 FIRST = "a8d736c1"
 """Its mirrors need no farmd, and its commands have other names."""
+_MISSING_CALLS = f"""
+import os as _os, runpy as _runpy, signal as _signal
+
+if not hasattr(_os, "pidfd_open"):
+    _calls = _runpy.run_path({libc.__file__!r})
+    _os.pidfd_open, _signal.pidfd_send_signal = _calls["pidfd_open"], _calls["pidfd_send_signal"]
+    _os.memfd_create = _calls["memfd_create"]
+"""
+"""Earlier releases need these calls, which a portable build of Python lacks."""
 
 
 def built_tree(commit: str) -> Path:
@@ -31,6 +41,8 @@ def built_tree(commit: str) -> Path:
         files = subprocess.run(["git", "archive", commit], cwd=TODAY, capture_output=True, check=True).stdout
         subprocess.run(["tar", "-x"], cwd=tree, input=files, check=True)
         subprocess.run([sys.executable, "cext/build.py"], cwd=tree, check=True)
+        with (tree / "farmd/__init__.py").open("a") as package:
+            package.write(_MISSING_CALLS)
         (tree / "built").touch()
     return tree
 
