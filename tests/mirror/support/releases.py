@@ -27,8 +27,8 @@ import os as _os, runpy as _runpy, signal as _signal
 
 if not hasattr(_os, "pidfd_open"):
     _calls = _runpy.run_path({libc.__file__!r})
-    _os.pidfd_open, _signal.pidfd_send_signal = _calls["pidfd_open"], _calls["pidfd_send_signal"]
-    _os.memfd_create = _calls["memfd_create"]
+    _os.pidfd_open = lambda pid, _flags=0: _calls["pidfd_open"](pid)
+    _os.memfd_create, _signal.pidfd_send_signal = _calls["memfd_create"], _calls["pidfd_send_signal"]
 """
 """Earlier releases need these calls, which a portable build of Python lacks."""
 
