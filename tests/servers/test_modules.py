@@ -103,9 +103,11 @@ def test_a_mistyped_service_is_refused_and_nginx_serves_on(lab: Lab) -> None:
     text = file.read_text()
     file.write_text(text.replace('["nginx"]', '["ngnix"]'))
     try:
-        assert "farmd stops the service nginx" in said(lab, "apply", "--dry-run")
-        for command in (["apply"], ["node", "reload"]):
-            assert 'knows no service "ngnix"' in server.run(["farmctl", *command]).stderr
+        assert "farmd stops the service nginx" in server.run(["farmctl", "apply", "--dry-run"]).stderr
+        for command in (["apply", "--dry-run"], ["apply"], ["node", "reload"]):
+            done = server.run(["farmctl", *command])
+            assert done.returncode
+            assert 'knows no service "ngnix"' in done.stderr
     finally:
         file.write_text(text)
     assert answer(lab) == "node1\n"
