@@ -226,7 +226,7 @@ from farmd.mirror.node.replication.primary import PrimarySide
 from farmd.mirror.node.replication.comparisons import Comparisons
 recheck, await_acks = Comparisons._recheck, PrimarySide.await_acks
 async def slowly(self, *arguments, **more):
-    PrimarySide.await_acks = lambda self: asyncio.sleep(600)
+    PrimarySide.await_acks = lambda self, within_s: asyncio.sleep(600)
     try:
         return await recheck(self, *arguments, **more)
     finally:
@@ -267,7 +267,7 @@ PrimarySide.freeze = PrimarySide.thaw = freeze
 """
 NOT_SETTLED = """
 from farmd.mirror.node.replication.primary import PrimarySide
-async def await_acks(self):
+async def await_acks(self, within_s):
     pass
 PrimarySide.await_acks = await_acks
 """
