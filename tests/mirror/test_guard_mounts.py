@@ -672,7 +672,8 @@ def test_removing_the_package_warns_of_a_half_synced_replica_and_of_the_only_cur
         (mirrors / name / FILE).write_text(as_text(config))
         record = MirrorRecord(bytes(16), me, Generation(1, 1), consistent=name == "whole", peer_stale=True)
         (mirrors / name / "record").write_bytes(encode_slot(record, 0))
-    script = layout.scriptlet(layout.Kind.DEB, "before_removal")
+    lines = layout.scriptlet(layout.Kind.DEB, "before_removal").splitlines()
+    script = "\n".join(line for line in lines if "stand_down" not in line)  # It would stop this machine's modules.
     for place in ("/var/lib/farmd", "/etc/farmd", "/run/"):
         script = script.replace(place, f"{tmp_path}{place}")
     script = script.replace("/usr/lib/farmd/bin/python3", sys.executable).replace("/usr/lib/farmd", str(tmp_path))
