@@ -12,11 +12,13 @@ from tests.browser.conftest import Person
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
 
-def _change(person: Person, comment: str, what: str) -> None:
-    """Write `comment` on top of farm.toml, and press the button `what`."""
+def _write_on_top(person: Person, comment: str) -> None:
     field = person.page.get_by_label("farm.toml", exact=True)
     field.fill(f"# {comment}\n{field.input_value()}")
-    person.page.get_by_role("button", name=what).click()
+
+
+def _check(person: Person) -> None:
+    person.page.get_by_role("button", name="Check it").click()
 
 
 def test_each_is_told_what_the_other_one_changed(farm: Farm, browser: Browser) -> None:
@@ -35,16 +37,19 @@ def test_each_is_told_what_the_other_one_changed(farm: Farm, browser: Browser) -
 
     for person in (ada, bob):
         person.go("/configuration")
-    _change(ada, "from Ada", "Check it")
+    _write_on_top(bob, "from Bob")  # Without typed text, his page would move to another node if farmd restarts slowly.
+    _write_on_top(ada, "from Ada")
+    _check(ada)
     ada.page.get_by_role("button", name="Try it on all nodes").click()
     ada.reads("Keep it")
     ada.page.get_by_role("button", name="Keep it").click()
     ada.reads("is confirmed", seconds=60)
 
-    _change(bob, "from Bob", "Check it")
+    _check(bob)
     bob.reads("ada on node1 has changed the configuration since you opened this page")
     assert "# from Ada" in bob.page.locator(".diff .ins").first.inner_text()
-    _change(bob, "from Ada", "Check it")
+    _write_on_top(bob, "from Ada")
+    _check(bob)
     bob.page.get_by_role("button", name="Try it on all nodes").click()
     farm.wait("both are in force", lambda: _has_both(farm), seconds=60)
     ada.close()
