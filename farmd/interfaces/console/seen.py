@@ -208,7 +208,7 @@ class Seen:
         return problem.get("node") in {member["name"] for member in self.lost}
 
     def problems(self) -> list[tuple[str, ProblemData]]:
-        """Return each problem of the cluster once, with the first node that reports it.
+        """Return each problem of the cluster once, with the first node that reports it, or else the asked one.
 
         The causes of outages and risks come first.
         """
@@ -216,7 +216,7 @@ class Seen:
         problems = sorted(
             self.health.problems, key=lambda problem: faults.index(problem) if problem in faults else len(faults)
         )
-        return [(problem["reported_by"][0] or self.asked, problem) for problem in problems]
+        return [(next(filter(None, problem["reported_by"]), self.asked), problem) for problem in problems]
 
 
 def has_clients(member: MemberData) -> bool:

@@ -13,6 +13,7 @@ import pytest
 from farmd.interfaces.console.texts import moment
 from farmd.interfaces.console.views import story as storypage
 from farmd.model.answers import ProblemData
+from farmd.model.gaps import GapCause
 from farmd.model.maintenance import MaintenancePhase
 from farmd.modules.maintenance import Maintenance
 from tests.support.problems import made_up
@@ -50,6 +51,19 @@ async def test_three_answers_come_first(tmp_path: Path, scene: str, path: str, s
     site = Stage(tmp_path, scene)
     await site.sign_in("monitor")
     assert answers((await site.browse("GET", path))[1]) == said
+
+
+@pytest.mark.parametrize(("cause", "said"), [(GapCause.NEW, "start"), (GapCause.STOP, "mov")])
+async def test_pages_answer_while_a_module_starts_or_moves(tmp_path: Path, cause: GapCause, said: str) -> None:
+    """No node reports this: only all statuses together show it."""
+    site = Stage(tmp_path, "calm")
+    for node in ("node1", "node2"):
+        site.cluster.have(node, "shopdb", "mirror", "WAIT", "Transient")
+        site.cluster.said[node]["gaps"] = [{"module": "shopdb", "cause": cause, "seconds": 2.0}]
+    await site.sign_in("monitor")
+    for path in ("/", "/nodes/node2", "/modules/website"):
+        assert answers((await site.browse("GET", path))[1])
+    assert said in answers((await site.browse("GET", "/modules/shopdb"))[1])[0]
 
 
 async def test_a_maintenance_is_named_and_can_be_ended(tmp_path: Path) -> None:
