@@ -13,6 +13,10 @@ from farmd.base.clock import utc_text
 from farmd.base.privacy import hide_private
 from farmd.base.terminal import printable
 
+_GAP, _END = b" [...] ", b'"\n'
+_MOST_BYTES = select.PIPE_BUF - len(_END)
+"""A pipe that is ready takes such a line at once."""
+
 
 class _ToLog(logging.Handler):
     """A `logging` handler that passes the warnings of libraries to `log`."""
@@ -38,12 +42,20 @@ def log(node: str, event: str, text: str) -> None:
     lost. If standard error is a file, the call waits for that file's disk.
     """
     quoted = hide_private(printable(text)).replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
-    line = f'{utc_text()} node={node} event={event} "{quoted}"\n'.encode(errors="replace")
+    line = f'{utc_text()} node={node} event={event} "{quoted}'.encode(errors="replace")
     # AttributeError: standard error was closed before we started.
     with suppress(OSError, ValueError, AttributeError):
         target = sys.stderr.fileno()
         ready = select.poll()
         ready.register(target, select.POLLOUT)
         if ready.poll(0):
-            # A pipe that is ready takes this much at once.
-            os.write(target, line if len(line) <= select.PIPE_BUF else line[: select.PIPE_BUF - 1] + b"\n")
+            os.write(target, _without_middle(line, _MOST_BYTES) + _END)
+
+
+def _without_middle(line: bytes, most_bytes: int) -> bytes:
+    """Shorten `line` to `most_bytes`, and keep its end: there a traceback has the error and its place."""
+    if len(line) <= most_bytes:
+        return line
+    half = (most_bytes - len(_GAP)) // 2
+    # Cut at spaces, so that no character and no escape is split.
+    return line[:half].rpartition(b" ")[0] + _GAP + line[-half:].partition(b" ")[2]

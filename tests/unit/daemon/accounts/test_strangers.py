@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import ssl
 import subprocess
 import sys
@@ -356,6 +357,13 @@ def test_a_librarys_warning_does_not_wait_for_a_log_that_nobody_reads() -> None:
             assert process.wait(60) == 0
         finally:
             process.kill()
+
+
+def test_a_line_that_is_too_long_for_the_log_keeps_its_end() -> None:
+    lines = "from farmd.base.log import log; log('n', 'e', 'Traceback\\n' + 'in \"ä\"\\n' * 3000 + 'IndexError: why')"
+    line = subprocess.run([sys.executable, "-c", lines], stderr=subprocess.PIPE, check=True).stderr
+    assert len(line) <= 4096
+    assert re.fullmatch(r'\S+ node=n event=e "Traceback([^"\\]|\\.)*IndexError: why"\n', line.decode())
 
 
 async def test_strangers_can_have_only_a_few_large_bodies_kept_for_them() -> None:
