@@ -27,7 +27,6 @@ from farmd.control.operations import change
 from farmd.control.operations.apply.cluster_folder import InForce
 from farmd.control.operations.clients import Clients
 from farmd.control.operations.deploying.sync import sync
-from farmd.control.operations.module_changes import removal_plan
 from farmd.control.operations.module_changes.module_change import require_started, wait_for_module
 from farmd.control.operations.module_changes.module_condition import condition, fault_of, has_started
 from farmd.control.operations.module_changes.module_remove import StoppedModules, remove_modules, start_again
@@ -120,7 +119,6 @@ def apply_folder(run: Run[SpooledFolder, ApplyState]) -> Steps[None]:
         for module in (module for module in now.config.modules if module.name in parts and not module.has_one_owner):
             yield from _await_ready(cluster.on(order.publisher), module.name)
         survey, removals = _examine_removals(cluster, now, order)
-        removal_plan.check_files(cluster, removals)
         yield from remove_modules(cluster, survey, removals, run.state, run.save)
         now = read_in_force(cluster, farm_toml)
     yield from _commit(cluster, now, order, everything)

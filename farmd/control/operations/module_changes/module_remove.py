@@ -75,10 +75,9 @@ def remove_modules(
     state: StoppedModules,
     save: Callable[[], None],
 ) -> Steps[None]:
-    """Carry out `removals`, which have just passed `removal_plan.check_files`.
-
-    If they are refused after all, what was stopped for them is started again.
-    """
+    """Carry out `removals`. If they are refused after all, what was stopped for them is started again."""
+    if survey.is_managed:
+        removal_plan.check_files(cluster, removals)
     with ExitStack() as until_removed:
         givers = {removal.name: _prepare_return(cluster, removal, state, until_removed) for removal in removals}
         has_asked = False
