@@ -57,5 +57,5 @@ def _without_middle(line: bytes, most_bytes: int) -> bytes:
     if len(line) <= most_bytes:
         return line
     half = (most_bytes - len(_GAP)) // 2
-    # Cut at spaces, so that no character and no escape is split.
-    return line[:half].rpartition(b" ")[0] + _GAP + line[-half:].partition(b" ")[2]
+    # The cuts may split an escape or a character. What is left of those goes, too.
+    return (line[:half].rstrip(b"\\") + _GAP + line[-half:].lstrip(b'\\"')).decode(errors="ignore").encode()

@@ -359,8 +359,9 @@ def test_a_librarys_warning_does_not_wait_for_a_log_that_nobody_reads() -> None:
             process.kill()
 
 
-def test_a_line_that_is_too_long_for_the_log_keeps_its_end() -> None:
-    lines = "from farmd.base.log import log; log('n', 'e', 'Traceback\\n' + 'in \"ä\"\\n' * 3000 + 'IndexError: why')"
+@pytest.mark.parametrize("middle", ['in "ä"\n', "x", '"', "\\", "ä"])
+def test_a_line_that_is_too_long_for_the_log_keeps_its_end(middle: str) -> None:
+    lines = f"from farmd.base.log import log; log('n', 'e', 'Traceback' + {middle!r} * 9000 + 'IndexError: why')"
     line = subprocess.run([sys.executable, "-c", lines], stderr=subprocess.PIPE, check=True).stderr
     assert len(line) <= 4096
     assert re.fullmatch(r'\S+ node=n event=e "Traceback([^"\\]|\\.)*IndexError: why"\n', line.decode())
