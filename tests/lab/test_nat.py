@@ -15,6 +15,7 @@ from contextlib import ExitStack
 import pytest
 from scapy.layers.inet import IP, TCP
 
+from farmd.cluster.engine.unattended import DEPUTY_S
 from farmd.config.farm.values import HEALTH_PORT
 from farmd.lab import netns
 from farmd.lab.farm import Farm
@@ -168,6 +169,8 @@ def test_connections_stay_while_farmd_is_down(farm: Farm) -> None:
         assert answers(connection)
         farm.lab.kill_daemon("node1")
         drain(farm, "node1")
+        # The client's segment is dropped until the deputy runs, and TCP doubles its pause each time.
+        connection.settimeout(4 * DEPUTY_S)
         assert answers(connection)
 
 
