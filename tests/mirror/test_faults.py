@@ -417,8 +417,9 @@ def test_the_check_fails_while_the_primarys_disk_is_full() -> None:
         assert one.ctl("status", "--check")["trouble"] == ""
 
 
+@pytest.mark.parametrize("gives_up_as", [("target", "waiting"), ("waiting",)], ids=["at-once", "later"])
 @rotates
-def test_the_secondarys_full_disk_holds_applications_up_and_then_leaves_it_a_whole_replica() -> None:
+def test_the_secondarys_full_disk_holds_applications_up_and_then_leaves_it_a_whole_replica(gives_up_as) -> None:
     with TwoNodes("ffs", disks={1: "256M", 2: "64M"}, peer_timeout_s=2.0, standby_timeout_s=6) as nodes:
         one, two = begin(nodes)
         (one.data / "before").write_text("on both")
@@ -440,6 +441,10 @@ def test_the_secondarys_full_disk_holds_applications_up_and_then_leaves_it_a_who
 
         (one.data / "large").unlink()
         one.ctl("resync", "--no-wait")
+        # The deleted file is part of the last consistent state, which only a person gives up.
+        two.wait("asking", lambda status: status["role"] in gives_up_as and "--give-up" in status["trouble"])
+        assert (two.data / "large").exists()
+        two.ctl("resync", "--give-up")
         one.wait_in_sync()
         (one.data / "small").write_text("there is room again")
         equal(nodes, one)

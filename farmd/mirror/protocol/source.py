@@ -53,7 +53,8 @@ def why_no_resync(state: MirrorState) -> str:
     if theirs is not None and theirs.full and theirs.consistent:
         return (
             f"the disk of {peer} is full, so its replica is left as it was. Make room there. If you have removed files "
-            f"here instead, run `farmctl mirror resync {name}` here: it removes them there, too"
+            f"here instead, run `farmctl mirror resync {name}` here. The peer keeps them until that resync ends, so "
+            "its status may then name one more step"
         )
     return ""
 

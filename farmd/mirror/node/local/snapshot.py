@@ -172,7 +172,7 @@ class ReplicaSnapshot:
         from which that replica lacks writes.
         """
         if record.is_blank:
-            self.waive()
+            self._stop_waiting()
         if record.is_blank and replaced is not None and replaced.consistent:
             self._is_given_up = True
             self._queue_work(lambda: self._make(replaced, at_s))
@@ -214,6 +214,11 @@ class ReplicaSnapshot:
 
     def waive(self) -> None:
         """Let the resync go on without the snapshot if it cannot be kept, because a person says so."""
+        self._stop_waiting()
+        # An unchanged replica would count as consistent again, and the primary spares such a one on a full disk.
+        self.remove_old_record()
+
+    def _stop_waiting(self) -> None:
         self._is_waived, self.finding = True, None
 
     def forget_failure(self) -> None:
