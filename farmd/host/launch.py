@@ -86,13 +86,18 @@ async def launch(
 
     Raises FarmError with `name` as its subject if the program ends, and TimedOut after ending one that hangs.
     """
+    has_predecessor = await launcher.runs(program)
     await launcher.start(program)
     now_s, see_log = asyncio.get_running_loop().time, launcher.see_log(program)
     began_s = now_s()
     progress = StartProgress(began_s)
     while (result := await poll()) is None:
         if (last_line := await launcher.last_words(program)) is not None:
-            raise START_FAILED.error(process=name, said=last_line, see_log=see_log)
+            if not has_predecessor:
+                raise START_FAILED.error(process=name, said=last_line, see_log=see_log)
+            # The last process had closed its socket but not yet ended, so systemd has started nothing.
+            await launcher.start(program)
+            has_predecessor, progress = False, StartProgress(now_s())
         if progress.is_due(now_s()) and not progress.goes_on(now_s(), await launcher.used_ns(program)):
             await launcher.end(program)  # Else it might come up later, beside the next one.
             raise START_HANGS.error(process=name, why=progress.verdict(), see_log=see_log)

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.base.findings.catalogue.host import START_HANGS
+from farmd.base.findings.catalogue.host import START_FAILED, START_HANGS
 from farmd.host import progress
 from farmd.host.launch import LastingProcess, PlainProcesses, launch
 from farmd.host.progress import LONGEST_S, QUIET_S, StartProgress
@@ -46,3 +46,21 @@ async def test_a_process_is_ended_only_when_it_has_stopped_working(
     with raises_kind(START_HANGS):
         await launch(launcher, program, "sleeper", lambda: asyncio.sleep(0))
     assert (used, await launcher.runs(program)) == ([], False)
+
+
+class UnitThatIsEnding(PlainProcesses):
+    """Like systemd, it ignores a start while the last process runs."""
+
+    async def start(self, program):
+        if not await self.runs(program):
+            await super().start(program)
+
+
+async def test_a_start_while_the_last_process_ends_is_made_again_and_names_its_own_failure(tmp_path, monkeypatch):
+    (tmp_path / "old.py").write_text("import time; time.sleep(0.5); print('stopped')")
+    (tmp_path / "new.py").write_text("print('the directory is in use')")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    launcher, log = UnitThatIsEnding(), tmp_path / "log"
+    await launcher.start(LastingProcess("agent", "old", (), log))
+    with raises_kind(START_FAILED, said="the directory is in use"):
+        await launch(launcher, LastingProcess("agent", "new", (), log), "agent", lambda: asyncio.sleep(0))
