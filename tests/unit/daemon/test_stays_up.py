@@ -383,8 +383,9 @@ def test_a_lost_key_file_is_told_and_a_restart_restores_it(tmp_path: Path, capsy
         key.unlink()
         assert run(["--socket", str(client.path), "status"]) == 0
         assert f"{key} is missing" in capsys.readouterr().out
-        namespace.run(run, ["doctor", "--config", str(config)])
-        assert f"{key} does not exist" in capsys.readouterr().out
+        doctor = [Path(sys.executable).with_name("farmctl"), "doctor", "--config", config]  # It forks.
+        said = namespace.run(subprocess.run, doctor, capture_output=True, text=True, check=False)
+        assert f"{key} does not exist" in said.stdout
     with Namespace() as namespace, farmd_in(namespace, config) as client:
         until("it serves again", lambda: serves(client))
         assert key.read_text() == text
