@@ -157,7 +157,7 @@ class _Mirrors(Mirrors):
     """The shipped part, with the mirror's folder in memory."""
 
     def __init__(self, server: Server) -> None:
-        launcher = SimpleNamespace(start=self._launch, see_log=str, last_words=self._last_words)
+        launcher = SimpleNamespace(start=self._launch, runs=self._runs, see_log=str, last_words=self._last_words)
         super().__init__(_FOLDER, cast(Any, launcher), partial(server.tell, "farmd"))
         self._server = server
 
@@ -166,6 +166,9 @@ class _Mirrors(Mirrors):
         self._server.fork()
         await asyncio.sleep(self._server.world.random.uniform(0.05, 0.5))
         self._server.agent = self._server.agent or SimAgent(self._server)
+
+    async def _runs(self, _: object) -> bool:
+        return self._server.agent is not None
 
     async def _last_words(self, _: object) -> str | None:
         return None if self._server.agent else "it has ended"
