@@ -145,7 +145,9 @@ def build(
 
     paths.append(ApiRoute("/v1/openapi", "", described, least=AccessRole.NOBODY))
     routes = [Route(route.path, api.endpoint(route), methods=[route.method]) for route in paths]
-    return Starlette(routes=routes, exception_handlers=handlers)
+    app = Starlette(routes=routes, exception_handlers=handlers)
+    app.router.redirect_slashes = False  # An empty name would lead to another resource, by an answer without words.
+    return app
 
 
 def from_network(app: ASGIApp) -> ASGIApp:

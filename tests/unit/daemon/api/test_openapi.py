@@ -79,6 +79,12 @@ def test_nonsense_is_answered_in_words(app: ASGIApp, requests: int) -> None:
     check()
 
 
+@pytest.mark.parametrize("path", ["/v1/mirrors/", "/v1/mirrors/%2F"])
+def test_a_path_without_its_name_is_refused_in_words(app: ASGIApp, path: str) -> None:
+    status, _, got = asyncio.run(send(app, "GET", path, {}, b""))
+    assert (status, json.loads(got)["kind"]) == (404, "Error")
+
+
 def send_nonsense(app: ASGIApp, data: some.DataObject) -> None:
     paths = described(app)["paths"]
     path = data.draw(some.sampled_from(sorted(paths)))
