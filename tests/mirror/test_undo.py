@@ -82,9 +82,13 @@ def test_a_rollback_that_cannot_be_complete_changes_nothing(tmp_path, harm):
         assert differences(history.source, history.target) == []
 
 
-@pytest.mark.parametrize("has_attic", [True, False])
-def test_all_that_the_stream_changes_before_the_resync_is_durable_is_undone(has_attic):
-    seed = random.randrange(1 << 32)
+@pytest.mark.parametrize(
+    ("has_attic", "seed"),
+    [(True, None), (False, None), (True, 3660740402)],
+    ids=["attic", "no-attic", "a-special-file-loses-a-name"],
+)
+def test_all_that_the_stream_changes_before_the_resync_is_durable_is_undone(has_attic, seed):
+    seed = seed or random.randrange(1 << 32)
     print("seed", seed)
     dice, planner = random.Random(seed), Planner(seed)
 

@@ -381,6 +381,8 @@ class RoundSender:
             self._folders.add(inode.path)
         elif not stat.S_ISREG(inode.st.st_mode):
             if has_one_name:
+                # The target makes it anew if its undo log has kept another name, and that changes the directory's time.
+                self._folders.add(os.path.dirname(inode.path))
                 self._send_special(inode.path, inode.fd, inode.st)
             else:
                 self.left.unknown_names.add(extents[0].handle)
