@@ -146,7 +146,7 @@ def build(
     paths.append(ApiRoute("/v1/openapi", "", described, least=AccessRole.NOBODY))
     routes = [Route(route.path, api.endpoint(route), methods=[route.method]) for route in paths]
     app = Starlette(routes=routes, exception_handlers=handlers)
-    app.router.redirect_slashes = False  # An empty name would lead to another resource, by an answer without words.
+    app.router.redirect_slashes = False  # Else `/v1/mirrors/NAME` with an empty name leads to all mirrors.
     return app
 
 

@@ -54,7 +54,7 @@ def why_no_resync(state: MirrorState) -> str:
         return (
             f"the disk of {peer} is full, so its replica is left as it was. Make room there. If you have removed files "
             f"here instead, run `farmctl mirror resync {name}` here. The peer keeps them until that resync ends, so "
-            "its status may then name one more step"
+            "the resync may wait for room there, or for `--give-up`"
         )
     return ""
 
